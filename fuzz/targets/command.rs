@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use quorate_kv::follow::FollowEntry;
-use quorate_kv::{LogEntry, Proposal};
+use quorate_kv::{LogEntry, Proposal, WindowCheckpoint};
 
 fuzz_target!(|data: &[u8]| {
     if let Ok(proposal) = Proposal::decode(Bytes::copy_from_slice(data)) {
@@ -16,6 +16,9 @@ fuzz_target!(|data: &[u8]| {
     if let Ok(entry) = LogEntry::decode(Bytes::copy_from_slice(data)) {
         let again = LogEntry::decode(entry.encode()).expect("what was encoded decodes");
         assert_eq!(again, entry);
+    }
+    if let Ok(Some(entry)) = WindowCheckpoint::decode(&Bytes::copy_from_slice(data)) {
+        assert_eq!(WindowCheckpoint::decode(&entry.encode()), Ok(Some(entry)));
     }
     if let Ok(Some(entry)) = FollowEntry::decode(&Bytes::copy_from_slice(data)) {
         assert_eq!(FollowEntry::decode(&entry.encode()), Ok(Some(entry)));

@@ -9,7 +9,7 @@ use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotE
 use quorate::segments::{self, Segments};
 use quorate::{EntryId, Index};
 use quorate_kv::follow::FollowEntry;
-use quorate_kv::{Error, Keyspace, LogEntry, Revision, Storage};
+use quorate_kv::{Error, Keyspace, LogEntry, Revision, Storage, WindowCheckpoint};
 
 use crate::offline::Losses;
 
@@ -120,6 +120,10 @@ impl Machine for Replaying {
         };
         if let Some(entry) = FollowEntry::decode(&command).map_err(unknown)? {
             return self.follow(id, *entry);
+        }
+        if let Some(entry) = WindowCheckpoint::decode(&command).map_err(unknown)? {
+            self.keyspace.apply_window_checkpoint(id.index.0, &entry);
+            return Ok(());
         }
         match (LogEntry::decode(command).map_err(unknown)?, self.until) {
             // Each of these leases ends in a revision of its own, and any of them may be the goal.

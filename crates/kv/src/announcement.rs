@@ -61,7 +61,8 @@ pub enum Feature {
     /// The member applies a [`FollowEntry`](crate::follow::FollowEntry).
     Following = 2,
     /// The member's lease time stops when checkpoints do, which
-    /// [`LeaseClock::guaranteed_ttl`](crate::LeaseClock::guaranteed_ttl) relies on.
+    /// [`LeaseClock::guaranteed_ttl`](crate::LeaseClock::guaranteed_ttl) relies on. It also opens the renewal
+    /// windows of a [`WindowCheckpoint`](crate::WindowCheckpoint).
     BoundedLeaseTime = 3,
     /// The member stores a pairing's [`Takeover`](crate::follow::Takeover), and loads another cluster's snapshot
     /// through the log.

@@ -41,6 +41,7 @@ pub(crate) struct SavedLease {
     pub(crate) ttl_secs: i64,
     pub(crate) epoch: LeaseEpoch,
     /// The time left at the last checkpoint; `None` if the lease was granted or renewed after it.
+    /// It includes the rest of a renewal window, so it can exceed the TTL.
     pub(crate) left: Option<Duration>,
 }
 
@@ -123,6 +124,13 @@ impl Leases {
             if let Some(timed) = self.leases.get_mut(&id) {
                 timed.deadline = Some(self.time.saturating_add(time_to_live(timed.lease.ttl_secs)));
             }
+        }
+    }
+
+    /// Adds to the time that the last checkpoint has recorded for a lease.
+    pub(crate) fn add_recorded_time(&mut self, id: LeaseId, time: Duration) {
+        if let Some(deadline) = self.leases.get_mut(&id).and_then(|timed| timed.deadline.as_mut()) {
+            *deadline = deadline.saturating_add(time);
         }
     }
 

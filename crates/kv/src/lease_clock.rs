@@ -11,6 +11,9 @@
 //! - Leases of different lengths take turns in a batch of expiries, so that a lock of seconds does not wait behind a
 //!   crowd of leases of minutes.
 //! - A renewal costs O(log n), and the election of a leader costs nothing.
+//! - Most keep-alives restart the timers without a log entry: see `lease_clock/windows.rs`.
+
+mod windows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,6 +22,8 @@ use crate::lease::time_to_live;
 use crate::lease_time::{CHECKPOINT_INTERVAL, LeaseTime, MAX_GAP};
 use crate::log_entry::millis;
 use crate::{ExpiryProbe, Keyspace, Lease, LeaseCheckpoint, LeaseEpoch, LeaseEvent, LeaseId};
+pub use windows::WindowCheckpoint;
+use windows::Windows;
 
 /// The time after which an expired lease is reported again, if it has not been revoked by then.
 const RETRY: Duration = Duration::from_secs(2);
@@ -52,6 +57,7 @@ pub struct LeaseClock {
     checkpoint: SeenCheckpoint,
     /// The most by which checkpoints have run ahead of this clock since the deadlines were corrected.
     max_lag: Duration,
+    windows: Windows,
 }
 
 /// The last checkpoint that this member has applied, or found in a snapshot.
@@ -74,8 +80,12 @@ struct LengthClass(u32);
 struct Timer {
     class: LengthClass,
     epoch: LeaseEpoch,
-    /// The value of [`LeaseClock::allowed_millis`] when the timer was started.
+    /// The value of [`LeaseClock::allowed_millis`] when the epoch began.
     allowed_at_start: u64,
+    /// True if the epoch began with a renewal window, which may have closed since.
+    has_window: bool,
+    /// True if the deadline comes from the recorded time, and not from a renewal that this process has seen.
+    is_from_record: bool,
     /// The moment at which the lease expires, in lease time.
     deadline: Duration,
     /// The moment at which to report the lease, in lease time: its deadline at first, later after each report.
@@ -103,8 +113,16 @@ impl LeaseClock {
     /// Applies an event that the keyspace has reported.
     pub fn observe(&mut self, event: &LeaseEvent, now: Duration) {
         match *event {
-            LeaseEvent::Started { id, ttl_secs, epoch } => self.start(id, ttl_secs, epoch, now),
-            LeaseEvent::Ended { id } => self.remove(id),
+            LeaseEvent::Started { id, ttl_secs, epoch } => {
+                if self.leases.contains_key(&id) {
+                    self.windows.request(id, ttl_secs);
+                }
+                self.start(id, ttl_secs, epoch, now);
+            }
+            LeaseEvent::Ended { id } => {
+                self.windows.cancel_request(id);
+                self.remove(id);
+            }
         }
     }
 
@@ -112,15 +130,18 @@ impl LeaseClock {
     pub fn restore(&mut self, keyspace: &Keyspace, now: Duration) {
         self.leases.clear();
         self.due.clear();
+        self.windows = Windows::default();
         self.restored_epoch = keyspace.leases.last_epoch();
         self.time.extend(now);
         let time = self.time.at(now);
         for lease in keyspace.leases.saved() {
-            let left = lease.left.unwrap_or(time_to_live(lease.ttl_secs));
-            self.insert(
-                lease.id,
-                self.new_timer(time.saturating_add(left), lease.ttl_secs, lease.epoch),
-            );
+            let ttl = time_to_live(lease.ttl_secs);
+            let left = lease.left.map_or(ttl, |left| left.min(ttl));
+            let timer = Timer {
+                is_from_record: true,
+                ..self.new_timer(time.saturating_add(left), lease.ttl_secs, lease.epoch)
+            };
+            self.insert(lease.id, timer);
         }
         self.max_lag = Duration::ZERO;
         self.checkpoint = SeenCheckpoint {
@@ -167,6 +188,7 @@ impl LeaseClock {
         // A leader of an earlier release can report more than `MAX_GAP`, and `catch_up` counts all of it.
         let allowed = sum.saturating_sub(before.sum).max(MAX_GAP);
         self.allowed_millis = self.allowed_millis.saturating_add(millis(allowed));
+        self.windows.pass_checkpoint(allowed);
         self.checkpoint = SeenCheckpoint {
             index: keyspace.leases.last_checkpoint(),
             seen,
@@ -191,6 +213,7 @@ impl LeaseClock {
                 let corrected = Timer {
                     deadline,
                     due: deadline,
+                    is_from_record: true,
                     ..timer
                 };
                 self.remove(lease.id);
@@ -235,10 +258,11 @@ impl LeaseClock {
         if !self.time.is_tied_to_log() || timer.epoch.0 <= self.restored_epoch.0 {
             return None;
         }
-        // This member's deadline says nothing about the clock of the next leader. But every member has applied the
-        // same checkpoints at most, and has counted at most `MAX_GAP` before each of them and after the last one.
-        let allowed = Duration::from_millis(self.allowed_millis - timer.allowed_at_start);
-        let max_age = allowed + MAX_GAP;
+        let mut max_age = self.max_epoch_age(timer);
+        if timer.has_window {
+            // Such an epoch keeps a timer that has already run for up to this long.
+            max_age += MAX_GAP;
+        }
         let left = time_to_live(keyspace.lease(id)?.ttl_secs).saturating_sub(max_age);
         i64::try_from(left.as_secs()).ok().filter(|secs| *secs > 0)
     }
@@ -325,6 +349,13 @@ impl LeaseClock {
         leases.into_iter().map(|(_, id)| id).collect()
     }
 
+    /// The most lease time that a member that has applied no more than this one can have counted in a timer's epoch.
+    fn max_epoch_age(&self, timer: &Timer) -> Duration {
+        // This member's deadline says nothing about the clock of the next leader. But every member has applied the
+        // same checkpoints at most, and has counted at most `MAX_GAP` before each of them and after the last one.
+        Duration::from_millis(self.allowed_millis - timer.allowed_at_start) + MAX_GAP
+    }
+
     fn start(&mut self, id: LeaseId, ttl_secs: i64, epoch: LeaseEpoch, now: Duration) {
         if self.leases.is_empty() {
             self.time.extend_after_idling(now);
@@ -339,6 +370,8 @@ impl LeaseClock {
             class: LengthClass(ttl_secs.max(1).ilog2()),
             epoch,
             allowed_at_start: self.allowed_millis,
+            has_window: false,
+            is_from_record: false,
             deadline,
             due: deadline,
         }

@@ -1,6 +1,6 @@
 //! Lease time: the time that counts against the TTL of a lease. It passes only while keep-alives can be processed.
 //!
-//! A keep-alive is a log entry, so it can be processed exactly when the log commits. The leader commits a checkpoint
+//! A keep-alive may need a log entry, so clients depend on a log that commits. The leader commits a checkpoint
 //! every second, which gives every member evidence of that. Relying on evidence covers every cause of an outage
 //! alike: stalled or full disks, frozen processes, and quorum loss.
 //!

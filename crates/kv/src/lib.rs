@@ -92,7 +92,7 @@ pub use import::{Import, ImportError, Imported, RevisionBump};
 pub use key_range::{KeyRange, KeyRanges};
 pub use keyspace::Keyspace;
 pub use lease::{Lease, LeaseCheckpoint};
-pub use lease_clock::LeaseClock;
+pub use lease_clock::{LeaseClock, WindowCheckpoint};
 pub use lease_time::ExpiryProbe;
 pub use listing::{KeyOutline, Listing, ListingPart, ListingSummary};
 pub use log::Storage;

@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_kv::{Keyspace, LeaseCheckpoint, LogEntry, Proposal, Revision, Storage};
+use quorate_kv::{Keyspace, Proposal, Revision, Storage};
 use quorate_node::machine::{
     ApplyError, DecodeResponseError, EncodeError, Machine, Repeatable, RestoreError, SnapshotError,
 };
@@ -50,8 +50,8 @@ impl Replicated {
         tagged(KEYSPACE, &proposal.encode_with_nonce(nonce))
     }
 
-    pub(crate) fn encode_checkpoint(checkpoint: LeaseCheckpoint) -> Bytes {
-        tagged(KEYSPACE, &LogEntry::Checkpoint(checkpoint).encode())
+    pub(crate) fn encode_checkpoint(entry: &[u8]) -> Bytes {
+        tagged(KEYSPACE, entry)
     }
 }
 

@@ -10,7 +10,7 @@ pub(crate) struct CommandMessage {
     #[prost(oneof = "Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub(crate) body: Option<Body>,
     /// The caller. It is absent for an anonymous one, and exists since format 2.
-    /// Field number 14 is the mark, which no program reads.
+    /// Field number 14 is the mark, which no program reads. Number 13 belongs to [`WindowPrefixMessage`].
     #[prost(message, optional, tag = "15")]
     pub(crate) caller: Option<CallerMessage>,
 }
@@ -193,6 +193,13 @@ pub(crate) struct CheckpointMessage {
     pub(crate) after: u64,
     #[prost(uint64, tag = "2")]
     pub(crate) elapsed_millis: u64,
+}
+
+/// The field that precedes the [`CommandMessage`] of a window checkpoint. Earlier releases ignore it.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct WindowPrefixMessage {
+    #[prost(message, required, tag = "13")]
+    pub(crate) checkpoint: CheckpointMessage,
 }
 
 /// The whole of an entry of format 3. The two lists have the same length.

@@ -27,9 +27,13 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
 use crate::log_entry::millis;
-use crate::{Caller, Command, DecodeError, LeaseCheckpoint, LeaseEpoch, LeaseId, LogEntry, Proposal};
+use crate::{
+    Caller, Command, DecodeError, LeaseCheckpoint, LeaseEpoch, LeaseId, LogEntry, Proposal, WindowCheckpoint,
+};
 use auth::CallerMessage;
-use messages::{Body, CheckpointMessage, CommandMessage, ExpiriesMessage, LeaseRenewMessage};
+use messages::{
+    Body, CheckpointMessage, CommandMessage, ExpiriesMessage, LeaseRenewMessage, WindowPrefixMessage,
+};
 
 pub(crate) use auth::PermissionMessage;
 pub(crate) use convert::{alarm_from_wire, alarm_to_wire, resource_from_wire, resource_to_wire};
@@ -49,6 +53,9 @@ pub(crate) const FORMAT_OF_TAKEOVER: u8 = 5;
 
 /// The protobuf tag of the mark: field number 14, type 64 bits.
 const MARK: u8 = (14 << 3) | 1;
+
+/// The protobuf tag of [`WindowPrefixMessage`]'s field: number 13, length-delimited.
+const WINDOW_PREFIX: u8 = (13 << 3) | 2;
 
 /// The size of the mark: its tag and its number.
 pub(crate) const NONCE_BYTES: usize = 1 + size_of::<u64>();
@@ -78,13 +85,45 @@ pub(crate) fn encode_expiries(expired: &[(LeaseId, LeaseEpoch)]) -> Bytes {
 }
 
 pub(crate) fn encode_checkpoint(checkpoint: LeaseCheckpoint) -> Bytes {
-    let checkpoint = Some(CheckpointMessage {
-        after: checkpoint.after,
-        elapsed_millis: millis(checkpoint.elapsed),
-    });
+    let checkpoint = Some(checkpoint_to_wire(checkpoint));
     let ids = Vec::new();
     let body = Some(Body::LeaseRenew(LeaseRenewMessage { ids, checkpoint }));
     with_format(FORMAT_WITHOUT_CALLER, &CommandMessage { body, caller: None })
+}
+
+pub(crate) fn encode_window_checkpoint(entry: &WindowCheckpoint) -> Bytes {
+    let checkpoint = checkpoint_to_wire(entry.checkpoint);
+    let prefix = with_format(FORMAT, &WindowPrefixMessage { checkpoint });
+    [prefix, entry.renewal().encode().slice(1..)].concat().into()
+}
+
+pub(crate) fn decode_window_checkpoint(bytes: &Bytes) -> Result<Option<WindowCheckpoint>, DecodeError> {
+    if !bytes.starts_with(&[FORMAT, WINDOW_PREFIX]) {
+        return Ok(None);
+    }
+    let checkpoint = checkpoint_from_wire(WindowPrefixMessage::decode(&bytes[1..])?.checkpoint);
+    let Proposal {
+        caller: Caller::Member,
+        command: Command::LeaseRenew { ids },
+    } = decode(bytes.clone())?
+    else {
+        return Err(DecodeError::Field("body"));
+    };
+    Ok(Some(WindowCheckpoint { checkpoint, ids }))
+}
+
+fn checkpoint_to_wire(checkpoint: LeaseCheckpoint) -> CheckpointMessage {
+    CheckpointMessage {
+        after: checkpoint.after,
+        elapsed_millis: millis(checkpoint.elapsed),
+    }
+}
+
+fn checkpoint_from_wire(message: CheckpointMessage) -> LeaseCheckpoint {
+    LeaseCheckpoint {
+        after: message.after,
+        elapsed: Duration::from_millis(message.elapsed_millis),
+    }
 }
 
 pub(crate) fn with_format(format: u8, message: &impl Message) -> Bytes {
@@ -109,10 +148,7 @@ pub(crate) fn decode_entry(bytes: Bytes) -> Result<LogEntry, DecodeError> {
     })) = &message.body
         && ids.is_empty()
     {
-        return Ok(LogEntry::Checkpoint(LeaseCheckpoint {
-            after: checkpoint.after,
-            elapsed: Duration::from_millis(checkpoint.elapsed_millis),
-        }));
+        return Ok(LogEntry::Checkpoint(checkpoint_from_wire(*checkpoint)));
     }
     proposal_of(message).map(LogEntry::Proposal)
 }

@@ -5,6 +5,7 @@ mod compaction;
 mod following;
 mod lease_outages;
 mod lease_time;
+mod lease_windows;
 mod leases;
 mod listings;
 mod loading;

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
 use futures::StreamExt;
-use quorate_kv::{Caller, Command, ExpiryProbe, Feature, LeaseEpoch, LeaseId, LogEntry};
+use quorate_kv::{Caller, Command, ExpiryProbe, Feature, LeaseCheckpoint, LeaseEpoch, LeaseId, LogEntry};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -145,14 +146,25 @@ async fn propose_checkpoints(node: &Node) {
         }
         let checkpoint = shared.leases.lock().due_checkpoint(shared.now());
         if let Some(checkpoint) = checkpoint
-            && let Err(error) = node
-                .replica()
-                .propose(LogEntry::Checkpoint(checkpoint).encode())
-                .await
+            && let Err(error) = node.replica().propose(encode_checkpoint(node, checkpoint)).await
         {
             // The next checkpoint covers this time too.
             tracing::debug!(%error, "failed to commit lease checkpoint");
         }
+    }
+}
+
+/// Encodes a checkpoint, which also opens renewal windows for the leases that were just renewed.
+fn encode_checkpoint(node: &Node, checkpoint: LeaseCheckpoint) -> Bytes {
+    let may_open = node.is_current() && node.members_without(Feature::BoundedLeaseTime).is_empty();
+    match node
+        .shared()
+        .leases
+        .lock()
+        .window_checkpoint(checkpoint, may_open)
+    {
+        Some(entry) => entry.encode(),
+        None => LogEntry::Checkpoint(checkpoint).encode(),
     }
 }
 

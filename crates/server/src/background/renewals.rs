@@ -1,4 +1,4 @@
-//! Renewals of leases, as commands in the log.
+//! Renewals of leases: [in memory](super::memory_renewals) if possible, and otherwise as commands in the log.
 //!
 //! - Renewals that wait at the same time share one command.
 //! - A command that is slow or lost holds up no other: the next follows after a moment, and it is itself proposed a
@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use futures::future::select;
 use futures::stream::FuturesOrdered;
 use futures::{FutureExt, Stream, StreamExt};
+use parking_lot::Mutex;
 use quorate::timeouts::LOG_PERIOD;
 use quorate_connections::LogThrottle;
 use quorate_etcd_api::EtcdError;
@@ -22,6 +23,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time;
 use tonic::{Code, Status};
 
+use super::memory_renewals;
+use super::renewal_budget::RenewalBudget;
 use crate::node::Node;
 use crate::translate;
 
@@ -51,10 +54,11 @@ impl Renewals {
     /// Starts the task that renews leases. It ends when the last clone of the returned handle is dropped.
     pub(crate) fn start(node: &Arc<Node>) -> Renewals {
         let node = Arc::clone(node);
-        let timeout = node.config().election_timeout;
+        let budget = Arc::new(Mutex::new(RenewalBudget::default()));
         Renewals::over(move |caller, ids| {
             let node = Arc::clone(&node);
-            async move { twice_if_slow(timeout, || propose(&node, &caller, &ids)).await }
+            let budget = Arc::clone(&budget);
+            async move { renew_batch(&node, &budget, &caller, &ids).await }
         })
     }
 
@@ -195,6 +199,21 @@ where
         (Err(status), other) if status.code() == Code::Unavailable => other.await,
         (outcome, _) => outcome,
     }
+}
+
+async fn renew_batch(
+    node: &Arc<Node>,
+    budget: &Mutex<RenewalBudget>,
+    caller: &Caller,
+    ids: &[LeaseId],
+) -> Result<BTreeMap<LeaseId, i64>, Status> {
+    if let Some(ttls) = memory_renewals::try_renew(node, budget, caller, ids).await {
+        return Ok(ids.iter().copied().zip(ttls).collect());
+    }
+    let begun = Instant::now();
+    let renewed = twice_if_slow(node.config().election_timeout, || propose(node, caller, ids)).await?;
+    budget.lock().record_commit(begun.elapsed());
+    Ok(renewed)
 }
 
 async fn propose(node: &Node, caller: &Caller, ids: &[LeaseId]) -> Result<BTreeMap<LeaseId, i64>, Status> {

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::{Dashboard, diagnosis, status};
+use crate::background::memory_renewals;
 use crate::migration::access::still_loading;
 use crate::migration::diagnosis::problems_for;
 use crate::security_report::Audience;
@@ -88,6 +89,10 @@ pub(super) fn serve_peers(dashboard: &Dashboard) {
     let node = Arc::downgrade(&dashboard.node);
     dashboard.node.replica().on_peer_request(move |request, respond| {
         let Some(node) = node.upgrade() else { return };
+        if memory_renewals::is_request(&request) {
+            runtime.spawn(memory_renewals::answer_peer(node, request, respond));
+            return;
+        }
         let recorder = Arc::clone(&recorder);
         let dashboard = Dashboard { node, mode, recorder };
         runtime.spawn(async move {

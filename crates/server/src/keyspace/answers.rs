@@ -51,6 +51,9 @@ impl KvMachine {
             }
             Query::ExpiredLeases => Answer::ExpiredLeases(self.expired_leases()),
             Query::GuaranteedTtl(caller, id) => Answer::GuaranteedTtl(self.guaranteed_ttl(&caller, id)),
+            Query::RenewInMemory(caller, ids, required) => {
+                Answer::RenewInMemory(self.renew_in_memory(&caller, &ids, required))
+            }
             Query::Lease(id) => Answer::Lease(Ok((revision, self.lease_view(id)))),
             Query::LeaseWithKeys(caller, id) => {
                 let permitted = self.keyspace.permit(&caller, Action::LeaseKeys(id));
@@ -237,6 +240,7 @@ fn refusal_while_loading(query: &Query) -> Option<Answer> {
         Query::BeginHash(_) => Some(Answer::BeginHash(Err(error))),
         Query::Leases(_) => Some(Answer::Leases(Err(error))),
         Query::Lease(_) | Query::LeaseWithKeys(..) => Some(Answer::Lease(Err(error))),
+        Query::RenewInMemory(..) => Some(Answer::RenewInMemory(None)),
         Query::BeginBackup => Some(Answer::Backup(Err(error))),
         // The watchers stay queued until the keyspace is complete.
         Query::CatchUp => Some(Answer::CatchUp(CatchUpStep::Done)),

@@ -18,9 +18,9 @@ use quorate::{EntryId, Index};
 use quorate_kv::follow::FollowEntry;
 use quorate_kv::load::LoadEntry;
 use quorate_kv::{
-    Applied, AuthStatus, Backup, Change, Command, DeferredReads, Error, Keyspace, LeaseCheckpoint,
+    Applied, AuthStatus, Backup, Caller, Change, Command, DeferredReads, Error, Keyspace, LeaseCheckpoint,
     LeaseClock, LeaseEpoch, LeaseEvent, LeaseId, LogEntry, Member, Proposal, Response, Revision, Snapshot,
-    Storage, TokenEvent, TokenTable, Waker, WatchConfig, WatchHub,
+    Storage, TokenEvent, TokenTable, Waker, WatchConfig, WatchHub, WindowCheckpoint,
 };
 use tokio::sync::{Notify, watch};
 
@@ -334,6 +334,28 @@ impl KvMachine {
         clock.observe_checkpoint(&self.keyspace, self.shared.now());
     }
 
+    fn apply_window_checkpoint(&mut self, id: EntryId, entry: &WindowCheckpoint) {
+        self.publish_leases();
+        let events = self.keyspace.apply_window_checkpoint(id.index.0, entry).leases;
+        self.applied = id;
+        let mut clock = self.shared.leases.lock();
+        clock.observe_window_checkpoint(&self.keyspace, &events, self.shared.now());
+    }
+
+    /// Answers [`Query::RenewInMemory`].
+    pub(super) fn renew_in_memory(
+        &self,
+        caller: &Caller,
+        ids: &[LeaseId],
+        required: EntryId,
+    ) -> Option<Vec<i64>> {
+        if self.applied.term < required.term || self.applied.index < required.index {
+            return None;
+        }
+        let mut clock = self.shared.leases.lock();
+        clock.renew_in_memory(&self.keyspace, caller, ids, self.shared.now())
+    }
+
     /// Passes the grants, renewals and revocations so far to the lease clock.
     fn publish_leases(&mut self) {
         if !self.lease_events.is_empty() {
@@ -395,6 +417,10 @@ impl Machine for KvMachine {
         let unknown = |error| ApplyError(format!("entry {id}: {error}"));
         if let Some(entry) = FollowEntry::decode(&command).map_err(unknown)? {
             return self.apply_followed(id, *entry, bytes);
+        }
+        if let Some(entry) = WindowCheckpoint::decode(&command).map_err(unknown)? {
+            self.apply_window_checkpoint(id, &entry);
+            return Ok(self.plain_outcome(Ok(())));
         }
         match LogEntry::decode(command).map_err(unknown)? {
             LogEntry::Proposal(proposal) => {

@@ -96,6 +96,12 @@ impl Meter {
             | Answer::ExpiredLeases(_) => {
                 return;
             }
+            Answer::RenewInMemory(ttls) => {
+                return self
+                    .metrics
+                    .applied
+                    .count_renewals(ttls.as_ref().map_or(0, Vec::len));
+            }
             Answer::Nothing | Answer::Leases(_) | Answer::Lease(_) | Answer::GuaranteedTtl(_) => return,
             Answer::Password(_) | Answer::May(_) | Answer::Unwatchable(_) => return,
             Answer::User(_) | Answer::Users(_) | Answer::Role(_) | Answer::Roles(_) => return,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate::EntryId;
 use quorate::segments::{Position, Usage};
 use quorate_kv::follow::Pairing;
 use quorate_kv::{
@@ -40,6 +41,9 @@ pub(crate) enum Query {
     ExpiredLeases,
     /// Reads the seconds that a lease is guaranteed to have left, for a caller who may renew it.
     GuaranteedTtl(Caller, LeaseId),
+    /// Restarts the timers of leases and returns their TTLs, if the last applied command has at least this term and
+    /// this index.
+    RenewInMemory(Caller, Vec<LeaseId>, EntryId),
     /// Reads one lease without its keys, which needs no rights.
     Lease(LeaseId),
     /// Reads one lease with its keys, on behalf of a caller.
@@ -101,6 +105,7 @@ pub(crate) enum Answer {
     Leases(Result<(Revision, Vec<LeaseId>), Error>),
     ExpiredLeases(Vec<(LeaseId, LeaseEpoch)>),
     GuaranteedTtl(Option<i64>),
+    RenewInMemory(Option<Vec<i64>>),
     Lease(Result<(Revision, Option<LeaseView>), Error>),
     Password((AuthStatus, Option<PasswordHash>)),
     May(Result<(), Error>),

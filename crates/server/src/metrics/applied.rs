@@ -158,7 +158,7 @@ impl Applied {
             }
             Response::LeaseRenew(renewals) => {
                 let renewed = renewals.iter().filter(|renewal| renewal.ttl_secs.is_some());
-                self.leases_renewed.inc_by(renewed.count() as u64);
+                self.count_renewals(renewed.count());
             }
             Response::Compact | Response::PublishMember | Response::Alarm(_) | Response::Auth => {}
         }
@@ -199,6 +199,11 @@ impl Applied {
     /// Records the time from the first command of a batch until its effects were published.
     pub(crate) fn time_batch(&self, took: Duration) {
         self.batches.observe(took.as_secs_f64());
+    }
+
+    /// Counts lease renewals, whether in memory or through the log.
+    pub(crate) fn count_renewals(&self, count: usize) {
+        self.leases_renewed.inc_by(count as u64);
     }
 
     fn time_range(&self, took: Duration, is_success: bool) {

@@ -108,6 +108,16 @@ async fn leases_guard_the_keys_they_hold() {
     assert_eq!(root.count("secret", "").await.unwrap(), 1);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn renewals_in_memory_check_permissions() {
+    let (cluster, mut root) = guarded_cluster(1).await;
+    let mut alice = cluster.user(0, "alice").await;
+    root.grant(600, 7).await;
+    root.kv.put(leased_put("secret", "value", 7)).await.unwrap();
+    crate::lease::renew_in_memory(&mut root, 7).await;
+    check_denied(alice.keep_alive(&[7]).await.remove(0));
+}
+
 /// A refused keep-alive of one client affects neither other clients nor its other leases.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_keep_alive_refuses_no_other() {

@@ -21,6 +21,42 @@ async fn keep_alive(client: &mut Client, id: i64) -> i64 {
     response.ttl
 }
 
+/// Sends keep-alives until one adds no entry to the log.
+pub(crate) async fn renew_in_memory(client: &mut Client, id: i64) {
+    eventually("a renewal in memory", async || {
+        // A linearizable read, so that the status includes all earlier entries.
+        let ttl = client.time_to_live(id).await.granted_ttl;
+        let before = client.status().await.raft_index;
+        assert_eq!(keep_alive(client, id).await, ttl);
+        client.status().await.raft_index == before
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn renewals_in_memory_respect_a_revocation_on_another_member() {
+    let cluster = Cluster::start(3).await;
+    let lease = cluster.client(0).grant(1000, 0).await;
+    for member in 0..3 {
+        renew_in_memory(&mut cluster.client(member), lease.id).await;
+    }
+    cluster.client(0).try_revoke(lease.id).await.unwrap();
+    assert_eq!(keep_alive(&mut cluster.client(2), lease.id).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn renewals_use_the_log_while_a_member_is_down() {
+    let mut cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
+    let mut client = cluster.client(leader);
+    let lease = client.grant(1000, 0).await;
+    renew_in_memory(&mut client, lease.id).await;
+    cluster.stop((leader + 1) % 3).await;
+    let before = client.status().await.raft_index;
+    assert_eq!(keep_alive(&mut client, lease.id).await, 1000);
+    assert!(client.status().await.raft_index > before);
+}
+
 #[tokio::test]
 async fn a_lease_is_granted_listed_and_revoked_with_its_keys() {
     let cluster = Cluster::start(3).await;

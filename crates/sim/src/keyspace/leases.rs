@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_kv::{Caller, Command, ExpiryProbe, LeaseCheckpoint, Proposal};
+use bytes::Bytes;
+use quorate_kv::{Caller, Command, ExpiryProbe, LeaseCheckpoint, LogEntry, Proposal};
 use quorate_raft::NodeId;
 
 use super::{Member, Model};
@@ -51,9 +52,31 @@ impl Member {
         Ok(())
     }
 
-    /// The checkpoint that a leader proposes now.
-    pub(crate) fn due_checkpoint(&mut self) -> Option<LeaseCheckpoint> {
-        self.leases.due_checkpoint(self.now)
+    /// The checkpoint that a leader proposes now, and its log entry. Checks that it extends no abandoned lease.
+    pub(crate) fn due_checkpoint(&mut self) -> Result<Option<(LeaseCheckpoint, Bytes)>, Violation> {
+        let Some(checkpoint) = self.leases.due_checkpoint(self.now) else {
+            return Ok(None);
+        };
+        let Some(entry) = self.leases.window_checkpoint(checkpoint, self.is_current()) else {
+            return Ok(Some((checkpoint, LogEntry::Checkpoint(checkpoint).encode())));
+        };
+        for id in entry.ids() {
+            let is_in_use = self
+                .renewed_at
+                .get(id)
+                .is_some_and(|at| self.checkpoints <= at + 1);
+            KeyLeases.require(is_in_use, || {
+                format!(
+                    "{} extends lease {id}, which has had no recent keep-alive",
+                    self.node
+                )
+            })?;
+        }
+        Ok(Some((checkpoint, entry.encode())))
+    }
+
+    pub(super) fn is_current(&self) -> bool {
+        self.index >= self.current_from
     }
 
     /// The probe that a leader proposes now, unless it still waits for one.

@@ -1,5 +1,6 @@
 //! The keyspace of one process with its watchers and lease deadlines, put together as the server does it.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::sync::Arc;
@@ -7,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_kv::{
-    AuthSwitch, Change, DeferredReads, Error, ExpiryProbe, KeyRange, Keyspace, LeaseClock, LogEntry,
-    Projection, Proposal, Range, Response, Revision, Storage, WatchHub,
+    AuthSwitch, Change, DeferredReads, Error, ExpiryProbe, KeyRange, Keyspace, LeaseClock, LeaseEvent,
+    LeaseId, LogEntry, Projection, Proposal, Range, Response, Revision, Storage, WatchHub, WindowCheckpoint,
 };
 use quorate_node::machine::{ApplyError, RestoreError};
 use quorate_raft::{Index, NodeId};
@@ -41,9 +42,17 @@ pub(crate) struct Member {
     pub(super) probe: Option<(ExpiryProbe, Duration)>,
     /// The time at which an entry or a snapshot was last applied.
     pub(super) applied_at: Duration,
+    /// The index up to which this process replays entries from before its start.
+    pub(crate) current_from: Index,
+    /// The number of checkpoints that this process has applied.
+    pub(super) checkpoints: u64,
+    /// The value of `checkpoints` at the last grant or keep-alive of each lease.
+    pub(super) renewed_at: BTreeMap<LeaseId, u64>,
     storage: Option<Storage>,
     changes: Vec<Change>,
     unchecked: Vec<Unchecked>,
+    /// The entries in `unchecked` that are window checkpoints.
+    unchecked_windows: BTreeMap<Index, WindowCheckpoint>,
     is_restored: bool,
 }
 
@@ -66,8 +75,12 @@ impl Member {
             leases: LeaseClock::tied_to_log(),
             probe: None,
             applied_at: now,
+            current_from: Index::ZERO,
+            checkpoints: 0,
+            renewed_at: BTreeMap::new(),
             changes: Vec::new(),
             unchecked: Vec::new(),
+            unchecked_windows: BTreeMap::new(),
             is_restored: false,
         }
     }
@@ -83,15 +96,32 @@ impl Member {
 
     pub(crate) fn apply(&mut self, index: Index, command: Bytes) -> Result<(), ApplyError> {
         self.applied_at = self.now;
+        if let Some(entry) =
+            WindowCheckpoint::decode(&command).map_err(|error| ApplyError(error.to_string()))?
+        {
+            self.apply_window_checkpoint(index, entry);
+            return Ok(());
+        }
         match LogEntry::decode(command).map_err(|error| ApplyError(error.to_string()))? {
             LogEntry::Proposal(proposal) => self.apply_proposal(index, proposal),
             LogEntry::Checkpoint(checkpoint) => {
+                self.checkpoints += 1;
                 self.keyspace.apply_checkpoint(index.0, checkpoint);
                 self.leases.observe_checkpoint(&self.keyspace, self.now);
                 Ok(())
             }
             LogEntry::Expiries(_) => unreachable!("simulated leaders propose each expiry separately"),
         }
+    }
+
+    fn apply_window_checkpoint(&mut self, index: Index, entry: WindowCheckpoint) {
+        self.checkpoints += 1;
+        let applied = self.keyspace.apply_window_checkpoint(index.0, &entry);
+        self.leases
+            .observe_window_checkpoint(&self.keyspace, &applied.leases, self.now);
+        self.unchecked
+            .push((index, entry.renewal(), applied.result, None));
+        self.unchecked_windows.insert(index, entry);
     }
 
     fn apply_proposal(&mut self, index: Index, proposal: Proposal) -> Result<(), ApplyError> {
@@ -107,6 +137,9 @@ impl Member {
         self.changes.extend(applied.changes);
         for event in &applied.leases {
             self.leases.observe(event, self.now);
+            if let LeaseEvent::Started { id, .. } = event {
+                self.renewed_at.insert(*id, self.checkpoints);
+            }
         }
         self.unchecked.push((index, proposal, applied.result, deferred));
         Ok(())
@@ -153,6 +186,9 @@ impl Member {
         for (index, proposal, result, deferred) in std::mem::take(&mut self.unchecked) {
             if result == Err(Error::PermissionDenied) {
                 marks.reach(Mark::PermissionDenied);
+            }
+            if let Some(entry) = self.unchecked_windows.remove(&index) {
+                model.open_windows(index, &entry, self.now);
             }
             let expected = model.result(index, &proposal, self.now);
             match (result, deferred, expected) {

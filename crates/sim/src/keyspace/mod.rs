@@ -5,9 +5,10 @@
 //!
 //! [`member`] is the keyspace of one process, and [`peers`] its way to other members' records, and [`fetch`] to
 //! their snapshots. [`workload`] draws requests.
-//! [`model`] and [`rights`] know the right answers. [`reads`], [`watches`] and [`leases`] compare.
+//! [`model`] and [`rights`] know the right answers. [`reads`], [`watches`], [`leases`] and [`keep_alives`] compare.
 
 mod fetch;
+mod keep_alives;
 mod leases;
 mod member;
 mod model;
@@ -22,6 +23,7 @@ use std::time::Duration;
 use quorate_kv::WatchConfig;
 
 pub(crate) use fetch::{Fetched, Rescue, Source, search};
+pub(crate) use keep_alives::RenewalView;
 pub(crate) use member::Member;
 pub(crate) use model::Model;
 pub(crate) use watches::WatchClient;

@@ -11,10 +11,11 @@ use bytes::Bytes;
 use quorate_kv::{
     Access, Assign, Command, Compare, DeleteRange, DeleteRangeResponse, Error, Event, KeyRange, KeyValue,
     LeaseEpoch, LeaseId, Op, OpResponse, Operand, Projection, Proposal, Put, PutResponse, Range,
-    RangeResponse, Relation, Renewal, Response, Revision, RevokeCause, Txn, TxnResponse,
+    RangeResponse, Relation, Renewal, Response, Revision, RevokeCause, Txn, TxnResponse, WindowCheckpoint,
 };
 use quorate_raft::Index;
 
+use super::keep_alives::KeepAlives;
 use super::rights::Rights;
 
 /// The whole history of a cluster's keyspace.
@@ -29,7 +30,8 @@ pub(crate) struct Model {
     /// The earliest time at which each epoch of a lease may expire.
     pub(super) deadlines: BTreeMap<LeaseEpoch, Duration>,
     /// The highest index that any member has applied.
-    pub(super) last_applied: Index,
+    pub(crate) last_applied: Index,
+    pub(super) keep_alives: KeepAlives,
 }
 
 /// Everything but the keys, at one index of the log.
@@ -69,6 +71,7 @@ impl Model {
             keys: BTreeMap::new(),
             deadlines: BTreeMap::new(),
             last_applied: Index::ZERO,
+            keep_alives: KeepAlives::default(),
         }
     }
 
@@ -136,6 +139,19 @@ impl Model {
             self.results.insert(index, result);
         }
         &self.results[&index]
+    }
+
+    /// Applies the window checkpoint at `index` if it is new. It starts new epochs, but promises no additional time.
+    pub(super) fn open_windows(&mut self, index: Index, entry: &WindowCheckpoint, now: Duration) {
+        if self.results.contains_key(&index) {
+            return;
+        }
+        let before = self.newest.leases.clone();
+        self.result(index, &entry.renewal(), now);
+        for (id, (_, epoch)) in before {
+            self.deadlines
+                .insert(self.newest.leases[&id].1, self.deadlines[&epoch]);
+        }
     }
 
     /// The events from one revision up to and including another.
@@ -275,6 +291,7 @@ impl Model {
                 return Err(Error::LeaseExists(id));
             }
             Command::LeaseGrant { id, ttl_secs } => {
+                self.keep_alives.forget(id);
                 self.start_lease(id, ttl_secs, now);
                 Response::LeaseGrant { id, ttl_secs }
             }
@@ -287,6 +304,9 @@ impl Model {
                     return Err(Error::LeaseRenewed(id));
                 }
                 self.newest.leases.remove(&id);
+                if cause == RevokeCause::Requested {
+                    self.keep_alives.forget(id);
+                }
                 let attached: Vec<KeyValue> = self.attached(id, self.written()).cloned().collect();
                 self.delete(&attached);
                 Response::LeaseRevoke

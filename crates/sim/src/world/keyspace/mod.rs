@@ -18,7 +18,7 @@ use super::environment::Environment;
 use super::events::ScheduledEvent;
 use crate::digest::Digest;
 use crate::invariant::Violation;
-use crate::keyspace::{Member, Model, Sizes, WatchClient, Workload};
+use crate::keyspace::{Member, Model, RenewalView, Sizes, WatchClient, Workload};
 use crate::marks::{Mark, Marks};
 use crate::ports::Caller;
 use crate::registers::{MachineFlaw, Registers};
@@ -45,7 +45,7 @@ struct KeyspaceRun {
 /// The lease maintenance that a leader has to propose.
 #[derive(Default)]
 pub(super) struct LeaseWork {
-    pub(super) checkpoint: Option<LeaseCheckpoint>,
+    pub(super) checkpoint: Option<(LeaseCheckpoint, Bytes)>,
     pub(super) proposals: Vec<Proposal>,
 }
 
@@ -58,8 +58,10 @@ impl KeyspaceWorkload {
 
     /// The keyspace for a process that starts, if the run has one. Its sizes differ from start to start.
     pub(super) fn new_keyspace(&mut self, env: &Environment, node: NodeId) -> Option<Member> {
-        let sizes = Sizes::draw(&mut self.run.as_mut()?.workload.rng);
-        Some(Member::new(node, sizes, env.elapsed()))
+        let run = self.run.as_mut()?;
+        let mut member = Member::new(node, Sizes::draw(&mut run.workload.rng), env.elapsed());
+        member.current_from = run.model.last_applied;
+        Some(member)
     }
 
     /// The keyspace of a node, if it runs and has one, and all that its checks need.
@@ -155,12 +157,18 @@ impl KeyspaceWorkload {
     ) -> Result<LeaseWork, Violation> {
         let process = cluster.server(node).process.as_ref();
         let leader = process.and_then(|process| process.view().leader);
+        let view = process
+            .and_then(|process| RenewalView::of(&process.driver.status(), process.apply.applier.applied()));
         let Some((member, run, marks)) = self.keyspace_of(env, cluster, node) else {
             return Ok(LeaseWork::default());
         };
         member.follow_leader(leader);
         member.check_cost_of_outage()?;
         member.promise_ttls(&mut run.model);
+        member.check_keep_alives(&run.model)?;
+        if let Some(view) = view {
+            member.renew_in_memory(&view, &mut run.model, marks);
+        }
         if leader != Some(node) {
             return Ok(LeaseWork::default());
         }
@@ -170,7 +178,7 @@ impl KeyspaceWorkload {
         }
         proposals.extend(member.due_probe());
         Ok(LeaseWork {
-            checkpoint: member.due_checkpoint(),
+            checkpoint: member.due_checkpoint()?,
             proposals,
         })
     }

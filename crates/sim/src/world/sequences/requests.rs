@@ -97,8 +97,8 @@ impl World {
         } = self
             .keyspace
             .check_leases(&mut self.env, &mut self.cluster, node)?;
-        if let Some(checkpoint) = checkpoint {
-            self.propose_entry(node, &checkpoint, |_| Replicated::encode_checkpoint(checkpoint))?;
+        if let Some((checkpoint, entry)) = checkpoint {
+            self.propose_entry(node, &checkpoint, |_| Replicated::encode_checkpoint(&entry))?;
         }
         for proposal in &proposals {
             self.propose(node, proposal)?;

@@ -1,0 +1,66 @@
+"""Keep-alives skip the log only while all members support that, and a downgrade does not shorten a lease."""
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from launcher import Cluster, Node
+
+LEASE = {"ID": 7}
+TTL_SECONDS = 600
+
+
+def log_index(cluster: Cluster, node: Node) -> int:
+    return int(cluster.call(node, "maintenance/status", {})["raftIndex"])
+
+
+def wait_for_checkpoints(cluster: Cluster, node: Node, count: int) -> None:
+    goal = log_index(cluster, node) + count
+    cluster.wait("lease checkpoints", lambda: log_index(cluster, node) >= goal)
+
+
+def renews_in_memory(cluster: Cluster, node: Node) -> bool:
+    before = log_index(cluster, node)
+    assert int(cluster.call(node, "lease/keepalive", LEASE)["result"]["TTL"]) == TTL_SECONDS
+    return log_index(cluster, node) == before
+
+
+def test_renewals_use_the_log_until_all_members_are_upgraded(
+    cluster: Cluster, start_mixed: Callable[..., list[Node]], binaries: dict[str, Path]
+) -> None:
+    leader, follower, old = start_mixed("new", "new", "old")
+    cluster.call(leader, "lease/grant", {**LEASE, "TTL": TTL_SECONDS})
+    for node in (old, follower, leader):
+        assert not renews_in_memory(cluster, node)
+        wait_for_checkpoints(cluster, node, 2)
+
+    old.stop()
+    old.binary = binaries["new"]
+    cluster.start(old)
+    cluster.settle()
+    cluster.wait("a renewal in memory", lambda: renews_in_memory(cluster, follower))
+
+
+def test_downgraded_member_honors_a_renewal_in_memory(
+    cluster: Cluster, start_mixed: Callable[..., list[Node]], binaries: dict[str, Path]
+) -> None:
+    nodes = start_mixed("new", "new", "new")
+    cluster.call(nodes[0], "lease/grant", {**LEASE, "TTL": TTL_SECONDS})
+
+    def renew_late_in_window() -> float | None:
+        renews_in_memory(cluster, nodes[0])
+        wait_for_checkpoints(cluster, nodes[0], 12)
+        sent = time.monotonic()
+        return sent if renews_in_memory(cluster, nodes[0]) else None
+
+    renewed_at = cluster.wait("a renewal in memory", renew_late_in_window)
+    cluster.kill_all()
+    nodes[0].binary = binaries["old"]
+    cluster.start_all()
+    cluster.settle()
+
+    for node in nodes:
+        left = int(cluster.call(node, "lease/timetolive", LEASE)["TTL"])
+        # The response is rounded down to whole seconds.
+        assert left + 1 >= TTL_SECONDS - (time.monotonic() - renewed_at), node.name
+    assert not renews_in_memory(cluster, nodes[1])
