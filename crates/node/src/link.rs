@@ -38,6 +38,12 @@ impl Backlog {
         self.sent += bytes;
     }
 
+    /// The total number of bytes that have entered the stream.
+    #[must_use]
+    pub fn sent(&self) -> u64 {
+        self.sent
+    }
+
     /// Takes a receipt: the peer has read `total` bytes of the stream.
     pub fn on_receipt(&mut self, total: u64) {
         let total = total.min(self.sent);
@@ -82,6 +88,59 @@ impl Backlog {
     }
 }
 
+/// Decides when the receiver of a stream of messages sends a receipt.
+///
+/// A receipt costs about as much traffic as a heartbeat, so a few small messages share one. It is delayed by at most half
+/// of the [`Backlog`]'s timeout, so the sender still sees its backlog move.
+#[derive(Debug)]
+pub struct ReceiptPace {
+    acknowledged: u64,
+    waited_ticks: u32,
+    longest_wait: u32,
+}
+
+/// The position up to which a stream of messages has been read.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReadPosition {
+    /// The total number of bytes.
+    pub bytes: u64,
+    /// True if these bytes end in the middle of a frame.
+    pub is_partial: bool,
+}
+
+impl ReceiptPace {
+    /// The schedule for a new stream. `timeout` is the value that the sender passes to [`Backlog::new`].
+    #[must_use]
+    pub fn new(timeout: u32) -> Self {
+        Self {
+            acknowledged: 0,
+            waited_ticks: 0,
+            longest_wait: timeout / 2,
+        }
+    }
+
+    /// True if some of the bytes that were read have no receipt yet. Ticks may be omitted otherwise.
+    #[must_use]
+    pub fn is_pending(&self, read: ReadPosition) -> bool {
+        self.acknowledged < read.bytes
+    }
+
+    /// Counts a tick, and returns true if a receipt for `read` must be sent now.
+    pub fn on_tick(&mut self, read: ReadPosition) -> bool {
+        if !self.is_pending(read) {
+            return false;
+        }
+        self.waited_ticks += 1;
+        let is_busy = read.is_partial || read.bytes - self.acknowledged >= PROMPT_RECEIPT_BYTES;
+        let is_due = is_busy || self.waited_ticks >= self.longest_wait;
+        if is_due {
+            self.acknowledged = read.bytes;
+            self.waited_ticks = 0;
+        }
+        is_due
+    }
+}
+
 /// True if a message is small, must arrive in time, and may pass those that were sent before it.
 #[must_use]
 pub fn is_urgent(message: &Message) -> bool {
@@ -108,12 +167,43 @@ pub fn is_urgent(message: &Message) -> bool {
 
 /// The backlog above which urgent messages overtake, in bytes. It takes a quarter of a second at 1 Mbit/s.
 const LARGE_BYTES: u64 = 32 << 10;
+/// The number of bytes from which a receipt is not delayed. Fewer add little to the backlog that the sender computes.
+const PROMPT_RECEIPT_BYTES: u64 = LARGE_BYTES / 32;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const URGENT: Message = Message::TimeoutNow;
+
+    /// The ticks, out of twelve, with a receipt if `bytes` arrive before each tick. The backlog must keep moving.
+    fn receipt_ticks(bytes: u64, is_partial: bool) -> Vec<u64> {
+        let mut backlog = Backlog::new(8);
+        let mut pace = ReceiptPace::new(8);
+        let mut ticks = Vec::new();
+        for tick in 1..=12 {
+            backlog.on_sent(bytes);
+            backlog.on_tick();
+            assert_eq!(backlog.is_moving(), bytes > 0);
+            let read = ReadPosition {
+                bytes: backlog.sent(),
+                is_partial,
+            };
+            if pace.on_tick(read) {
+                backlog.on_receipt(read.bytes);
+                ticks.push(tick);
+            }
+        }
+        ticks
+    }
+
+    #[test]
+    fn only_receipts_for_a_few_complete_messages_are_delayed() {
+        assert!(receipt_ticks(0, false).is_empty());
+        assert_eq!(receipt_ticks(120, false), [4, 8, 12]);
+        assert_eq!(receipt_ticks(120, true).len(), 12);
+        assert_eq!(receipt_ticks(PROMPT_RECEIPT_BYTES, false).len(), 12);
+    }
 
     #[test]
     fn urgent_messages_overtake_a_large_backlog_only() {

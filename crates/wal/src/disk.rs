@@ -120,6 +120,14 @@ pub trait DiskFile: Send + Sync {
 
     /// Makes the file's bytes and its length durable.
     fn sync_data(&self) -> io::Result<()>;
+
+    /// Waits until the file system accepts writes and the device responds, without writing any data. The file must be
+    /// writable, and its first block must have been written and synced.
+    ///
+    /// Fails with `Unsupported` if only a write is certain to reach the device.
+    fn check_device(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// Reads exactly `buf.len()` bytes. Fails with `UnexpectedEof` if the file is shorter.

@@ -309,6 +309,25 @@ impl DiskFile for OsFile {
     fn sync_data(&self) -> io::Result<()> {
         self.0.file(Access::Sync)?.sync_data()
     }
+
+    #[cfg(target_os = "linux")]
+    fn check_device(&self) -> io::Result<()> {
+        const EXT4: rustix::fs::FsWord = 0xef53;
+        const XFS: rustix::fs::FsWord = 0x5846_5342;
+
+        let file = self.0.file(Access::Write)?;
+        // Other file systems, such as ZFS and NFS, can answer all of the following calls from a cache.
+        if !matches!(rustix::fs::fstatfs(&file)?.f_type, EXT4 | XFS) {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        // An empty write blocks on a frozen file system, and does not change the modification time.
+        retry_on_intr(|| rustix::io::pwrite(&file, &[], 0))?;
+        // Linux sends no flush to a device without a volatile write cache, so only this read reaches such a device.
+        rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
+        file.read_exact_at(&mut [0], 0)?;
+        drop(file);
+        self.sync_data()
+    }
 }
 
 /// Reserves blocks by writing zeros, for file systems without `fallocate`.

@@ -218,3 +218,24 @@ fn a_directory_that_takes_over_the_path_is_not_touched() {
     assert_eq!(OsDisk::open(&data).unwrap().list(at("")).unwrap(), ["old"]);
     assert!(moved.join("new").exists());
 }
+
+#[test]
+fn device_check_does_not_modify_the_file() {
+    let (dir, disk) = real_disk();
+    let file = disk.open(Path::new("probe"), OpenMode::CreateNew).unwrap();
+    file.write_at(0, b"block").unwrap();
+    file.sync_data().unwrap();
+    let path = dir.path().join("data/probe");
+    let long_ago = std::time::UNIX_EPOCH;
+    std::fs::File::open(&path)
+        .unwrap()
+        .set_modified(long_ago)
+        .unwrap();
+
+    if let Err(error) = file.check_device() {
+        assert_eq!(error.kind(), ErrorKind::Unsupported);
+    }
+    // A new modification time alone would cost a journal commit.
+    assert_eq!(path.metadata().unwrap().modified().unwrap(), long_ago);
+    assert_eq!(std::fs::read(&path).unwrap(), b"block");
+}

@@ -62,10 +62,16 @@ impl DiskWaits {
         }
     }
 
-    /// The time of the next probe: a write and a sync that test an idle disk. Each sync of the log puts it off.
+    /// The time of the next probe, which tests an idle disk. Each sync of the log puts it off.
     #[must_use]
     pub fn next_probe(&self) -> Duration {
         self.last_sync.map_or(Duration::ZERO, |begun| begun + PROBE_EVERY)
+    }
+
+    /// True if none of the latest syncs suggests that the disk is becoming slow.
+    #[must_use]
+    pub fn are_syncs_quick(&self) -> bool {
+        self.syncs.iter().all(|sync| *sync < QUICK)
     }
 
     /// The state of the disk.
@@ -92,5 +98,7 @@ impl DiskWaits {
     }
 }
 
+/// A disk wait shorter than this is far from causing any finding.
+pub(super) const QUICK: Duration = Duration::from_millis(100);
 const PROBE_EVERY: Duration = Duration::from_secs(1);
 const VERY_LONG: Duration = Duration::from_secs(1);

@@ -16,10 +16,11 @@
 //!
 //! # The contract
 //!
-//! 1. Tell [`DiskWaits`] when each disk operation begins and ends. When [`DiskWaits::next_probe`] has come, write and
-//!    sync a few bytes, so that a disk that hangs is found while nobody writes.
+//! 1. Tell [`DiskWaits`] when each disk operation begins and ends. When [`DiskWaits::next_probe`] has come, probe
+//!    the disk, so that a disk that hangs is found while nobody writes.
 //! 2. Give each report that arrives to [`Monitor::receive`].
-//! 3. Every [`TICK`], call [`Monitor::tick`] and send [`Monitor::report`] to all members.
+//! 3. Every [`TICK`], call [`Monitor::tick`] and send [`Monitor::report`] to each member for which [`ReportPace`] finds
+//!    it due.
 //! 4. If there is a [`Monitor::successor`] then, transfer the leadership to it.
 //! 5. Keep a [`SpaceGauge`] up to date for the samples, and pass [`space_alarm::members_without_space`] to the driver
 //!    whenever it changes.
@@ -36,6 +37,7 @@ mod losses;
 mod monitor;
 mod own;
 mod report;
+mod report_pace;
 pub mod space_alarm;
 mod stores;
 #[cfg(test)]
@@ -51,10 +53,11 @@ pub use finding::{Cause, Effect, Finding, Span};
 pub use journal::{Change, Journal};
 pub use monitor::{Connection, Monitor, Sample};
 pub use report::{BackupReport, Hearing, Report};
+pub use report_pace::{ReportChanges, ReportGeneration, ReportPace};
 pub use stores::import_finding;
 pub use verdict::{MemberHealth, State, Verdict};
 
-/// The interval between two verdicts, and between two reports.
+/// The interval between two verdicts, and the shortest between two reports.
 pub const TICK: Duration = Duration::from_millis(250);
 
 /// How to start a recovery, for messages that both the server and library applications log.

@@ -57,6 +57,7 @@ mod snapshot_repair;
 mod snapshots;
 mod space_manager;
 mod starts;
+mod updated_file;
 mod watermark;
 pub(crate) mod whole_file;
 

@@ -31,6 +31,7 @@ use quorate_wal::locks::Mutex;
 use quorate_wal::{Disk, OpenMode};
 
 use super::file_copy::remove_if_present;
+use super::updated_file::UpdatedFile;
 use super::watermark::Watermark;
 use super::whole_file::{self, Corruption, field};
 use super::{Snapshots, StorageError};
@@ -64,6 +65,8 @@ pub struct ProgressFile {
     start: Option<StartRecord>,
     /// The contents as last written. Locked while the file is written.
     written: Arc<Mutex<Progress>>,
+    /// Locked only while `written` is.
+    writer: Arc<Mutex<UpdatedFile>>,
     /// The commit index last passed to `note_dispute`. It takes effect before it is written, even on a full disk.
     disputed: Arc<Mutex<Option<Index>>>,
 }
@@ -158,6 +161,7 @@ impl ProgressFile {
             incarnation,
             start: None,
             written: Arc::new(Mutex::new(before)),
+            writer: Arc::new(Mutex::new(UpdatedFile::new(FILE))),
             disputed: Arc::default(),
         };
         file.change(|progress| *progress = begun)?;
@@ -310,6 +314,10 @@ impl ProgressFile {
     /// Raises the watermark to what is durable in the file. If the disk is full, it stays as it was.
     fn raise_watermark(&self) -> Result<(), StorageError> {
         let written = self.written.lock();
+        // After a start on a full disk, `written` may be an update that the previous process never synced.
+        if !self.writer.lock().is_durable() {
+            return Ok(());
+        }
         match written.watermark(self.incarnation).write(self.disk.as_ref()) {
             Err(error) if error.is_full() => Ok(()),
             raised => raised,
@@ -352,7 +360,7 @@ impl ProgressFile {
         if progress.dispute().is_some() {
             create_dispute_marker(self.disk.as_ref())?;
         }
-        whole_file::replace(self.disk.as_ref(), FILE, &format(&progress))?;
+        self.writer.lock().write(self.disk.as_ref(), format(&progress))?;
         *written = progress;
 
         let is_resolved = written.disputed.is_some() && written.dispute().is_none();
@@ -589,6 +597,23 @@ mod tests {
 
         assert_eq!(begin(&disk, 10).disputed(), None);
         assert_eq!(disputed_after_corruption(&disk), [false; 3]);
+    }
+
+    #[test]
+    fn start_on_a_full_disk_does_not_raise_the_watermark_to_an_unsynced_update() {
+        let disk = MemDisk::new();
+        let mut progress = begin(&disk, 1).written.lock().clone();
+        progress.held.committed = Index(9);
+        let file = disk.open(Path::new(FILE), OpenMode::ReadWrite).unwrap();
+        file.write_at(0, format(&progress).as_bytes()).unwrap();
+        disk.kill_process();
+
+        disk.set_capacity(0);
+        begin(&disk, 9);
+        disk.lose_unsynced();
+        let recorded = Recorded::read(&disk, Incarnation(1)).unwrap().unwrap();
+        assert_eq!(recorded.watermark.committed, Index(1));
+        assert_eq!(Watermark::all(&disk).unwrap(), [recorded.watermark]);
     }
 
     #[test]

@@ -24,6 +24,7 @@ use quorate_wal::Disk;
 use quorate_wal::locks::Mutex;
 
 use super::StorageError;
+use super::updated_file::UpdatedFile;
 use super::whole_file;
 use crate::codec::StartRecord;
 
@@ -36,8 +37,13 @@ pub struct PeerStarts {
     is_saved: bool,
     /// The sequence number of the last `Unsaved` that was handed out.
     handed_out: u64,
+    written: Arc<Mutex<Written>>,
+}
+
+struct Written {
     /// The sequence number of the last `Unsaved` that was written.
-    written: Arc<Mutex<u64>>,
+    number: u64,
+    file: UpdatedFile,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,7 +137,10 @@ impl PeerStarts {
             known,
             is_saved: true,
             handed_out: 0,
-            written: Arc::default(),
+            written: Arc::new(Mutex::new(Written {
+                number: 0,
+                file: UpdatedFile::new(FILE),
+            })),
         })
     }
 
@@ -215,7 +224,7 @@ pub struct Unsaved {
     disk: Arc<dyn Disk>,
     text: String,
     number: u64,
-    written: Arc<Mutex<u64>>,
+    written: Arc<Mutex<Written>>,
 }
 
 impl Unsaved {
@@ -226,9 +235,9 @@ impl Unsaved {
     pub fn write(self) -> Result<(), StorageError> {
         // Locked until the file is there: two writers would take each other's temporary file away.
         let mut written = self.written.lock();
-        if *written < self.number {
-            whole_file::replace(self.disk.as_ref(), FILE, &self.text)?;
-            *written = self.number;
+        if written.number < self.number {
+            written.file.write(self.disk.as_ref(), self.text)?;
+            written.number = self.number;
         }
         Ok(())
     }

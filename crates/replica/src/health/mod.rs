@@ -1,6 +1,6 @@
 //! Cluster health monitoring, as reported by [`Replica::health`](crate::Replica::health).
 //!
-//! Members exchange health reports four times per second. Each report includes how long the member's pending
+//! Members exchange health reports up to four times per second. Each report includes how long the member's pending
 //! operations have been waiting. Every member combines the reports into a health status ([`Verdict`]), which
 //! indicates whether that member can serve writes and contains a [`Finding`] for each detected problem.
 //!

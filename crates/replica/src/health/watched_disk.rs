@@ -38,6 +38,10 @@ impl DiskActivity {
         self.origin + self.waits.lock().next_probe()
     }
 
+    pub(super) fn are_syncs_quick(&self) -> bool {
+        self.waits.lock().are_syncs_quick()
+    }
+
     fn during<T>(&self, operation: Operation, call: impl FnOnce() -> T) -> T {
         let begun = self.now();
         let started = self.waits.lock().begin(operation, begun);
@@ -63,6 +67,15 @@ struct WatchedFile {
     activity: Arc<DiskActivity>,
     /// The kind of its writes.
     change: Operation,
+}
+
+impl WatchedFile {
+    fn sync_kind(&self) -> Operation {
+        match self.change {
+            Operation::LogSync | Operation::LogWrite => Operation::LogSync,
+            Operation::Other => Operation::Other,
+        }
+    }
 }
 
 /// The kind of an operation that changes `path`.
@@ -164,10 +177,11 @@ impl DiskFile for WatchedFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let operation = match self.change {
-            Operation::LogSync | Operation::LogWrite => Operation::LogSync,
-            Operation::Other => Operation::Other,
-        };
-        self.activity.during(operation, || self.file.sync_data())
+        self.activity.during(self.sync_kind(), || self.file.sync_data())
+    }
+
+    fn check_device(&self) -> io::Result<()> {
+        self.activity
+            .during(self.sync_kind(), || self.file.check_device())
     }
 }

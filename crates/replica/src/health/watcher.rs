@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_node::cluster_clock::ClusterClock;
 use quorate_node::health::{
-    Cause, Change, Connection, Effect, Finding, Monitor, Sample, TICK, Verdict, space_alarm,
+    Cause, Change, Connection, Effect, Finding, Monitor, ReportChanges, Sample, TICK, Verdict, space_alarm,
 };
 use quorate_raft::{Index, NodeId, Status};
 use tokio::sync::watch;
@@ -73,6 +73,7 @@ pub(crate) struct Watcher<W> {
     board: Arc<Board>,
     origin: Instant,
     monitor: Monitor,
+    report_changes: ReportChanges,
     clock: ClusterClock,
     /// Tracks which findings have begun or ended, so that only changes are logged.
     journal: FindingLog,
@@ -93,6 +94,7 @@ impl<W> Watcher<W> {
             board,
             origin: Instant::now(),
             monitor: Monitor::new(config.election_timeout(), Duration::ZERO),
+            report_changes: ReportChanges::default(),
             clock: ClusterClock::default(),
             journal: FindingLog::default(),
             apply: Unchanged::default(),
@@ -120,8 +122,9 @@ impl<W> Watcher<W> {
             };
             let mut verdict = self.judge(&status, clocks);
             let report = self.monitor.report().encode();
+            let generation = self.report_changes.observe(self.monitor.report(), verdict.state);
             match &self.sources.peers {
-                Peers::Sockets(links) => links.publish(report),
+                Peers::Sockets(links) => links.publish(report, generation),
                 Peers::Local(network) => network.publish_report(status.id, report),
             }
             let time = self.clock.follow(&verdict, &status, clocks);

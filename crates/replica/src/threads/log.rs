@@ -95,7 +95,7 @@ impl<M: Machine> LogLoop<M> {
             self.queues.inbox.complete(DriverInput::Persisted(seq));
             if self.noted.elapsed() >= NOTE_EVERY {
                 self.noted = Instant::now();
-                let progress = SnapshotWork::Progress(self.storage.progress());
+                let progress = SnapshotWork::Progress(Box::new(self.storage.progress()));
                 // The queue is closed only when the node ends.
                 let _ = self.queues.snapshots.push(progress);
             }

@@ -51,7 +51,7 @@ pub(crate) enum ApplyWork<M: Machine> {
 pub(crate) enum SnapshotWork {
     Save(SaveStep),
     /// Writes the progress file.
-    Progress(ProgressNote),
+    Progress(Box<ProgressNote>),
 }
 
 /// The way in which messages leave.

@@ -1,6 +1,6 @@
 //! What this node knows of its connections to each peer, and the reports that members send each other.
 //!
-//! - A health report is opaque here. The latest one goes to every peer four times a second, on the stream of signals.
+//! - A health report is opaque here. The latest one goes to every peer on the stream of signals.
 //! - Any thread may ask. No lock is held during I/O.
 
 use std::collections::BTreeMap;
@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_node::health::ReportGeneration;
 use quorate_raft::NodeId;
 use tokio::sync::watch;
 
@@ -21,7 +22,7 @@ use crate::codec::frame::{MAX_REPORT_BYTES, SIGNALS_SINCE};
 /// The links to all peers.
 pub(crate) struct Links {
     roster: watch::Receiver<Arc<Roster>>,
-    own_report: Mutex<Bytes>,
+    own_report: Mutex<(Bytes, ReportGeneration)>,
     links: Mutex<BTreeMap<NodeId, Link>>,
     /// The run that each peer has reported last. `memory` explains these records.
     starts: watch::Sender<BTreeMap<NodeId, StartRecord>>,
@@ -96,13 +97,13 @@ impl Links {
     ///
     /// # Panics
     /// If it has more than [`MAX_REPORT_BYTES`].
-    pub(crate) fn publish(&self, report: Bytes) {
+    pub(crate) fn publish(&self, report: Bytes, generation: ReportGeneration) {
         assert!(
             report.len() <= MAX_REPORT_BYTES,
             "a report of {} bytes",
             report.len()
         );
-        *self.own_report.lock() = report;
+        *self.own_report.lock() = (report, generation);
     }
 
     /// The links to the other members.
@@ -137,7 +138,7 @@ impl Links {
         mismatches
     }
 
-    pub(super) fn own_report(&self) -> Bytes {
+    pub(super) fn own_report(&self) -> (Bytes, ReportGeneration) {
         self.own_report.lock().clone()
     }
 

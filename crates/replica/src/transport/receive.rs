@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
+use quorate_node::link::{ReadPosition, ReceiptPace};
 use quorate_node::tuning::until_next_beat;
 use quorate_raft::{Envelope, Message, NodeId};
 use tokio::time::{Instant, sleep};
@@ -22,33 +23,39 @@ pub(super) async fn messages(
     from: NodeId,
 ) -> Result<Infallible, ConnectionError> {
     let mut envelopes = Vec::new();
-    let (mut read, mut told) = (0, 0);
-    let mut receipt_due = pin!(sleep(Duration::ZERO));
+    let mut read = ReadPosition::default();
+    let mut receipts = ReceiptPace::new(TICKS);
+    let mut has_new_bytes = false;
+    let mut tick = pin!(sleep(Duration::ZERO));
     // The peer is up, so the dialer need not wait for the end of its pause.
     shared.arrival_of(from).notify_one();
     loop {
         let bytes = tokio::select! {
             biased;
-            () = &mut receipt_due, if told < read => {
-                send_receipt(shared, &mut connection, from, read).await?;
-                told = read;
+            () = &mut tick, if receipts.is_pending(read) => {
+                if std::mem::take(&mut has_new_bytes) {
+                    shared.links.note_heard(from);
+                }
+                if receipts.on_tick(read) {
+                    send_receipt(shared, &mut connection, from, read.bytes).await?;
+                } else {
+                    tick.as_mut().reset(next_tick(shared));
+                }
                 continue;
             }
             bytes = connection.fill() => bytes?,
         };
-        let is_first = told == read;
-        read += bytes as u64;
-        let decoded = decode_messages(shared, &mut connection, from, &mut envelopes);
-        if is_first {
-            let period = REPORT_EVERY.min(shared.timeout / TICKS);
-            receipt_due
-                .as_mut()
-                .reset(Instant::now() + until_next_beat(shared.origin.elapsed(), period));
+        if !receipts.is_pending(read) {
+            tick.as_mut().reset(next_tick(shared));
         }
+        let decoded = decode_messages(shared, &mut connection, from, &mut envelopes);
+        read.bytes += bytes as u64;
+        read.is_partial = connection.has_partial_frame();
+        has_new_bytes = true;
         // The core must hear soon that a heartbeat may wait behind a large message.
-        if connection.has_partial_frame() {
-            let soon = receipt_due.deadline().min(Instant::now() + BUSY_RECEIPT_AFTER);
-            receipt_due.as_mut().reset(soon);
+        if read.is_partial {
+            let soon = tick.deadline().min(Instant::now() + BUSY_RECEIPT_AFTER);
+            tick.as_mut().reset(soon);
         }
         if let Some(number) = shared.pass_on(from, bytes, &mut envelopes, decoded)? {
             connection.write(&Frame::Pong { number }).await?;
@@ -70,13 +77,17 @@ pub(super) async fn signals(
     }
 }
 
+fn next_tick(shared: &TransportContext) -> Instant {
+    let period = REPORT_EVERY.min(shared.timeout / TICKS);
+    Instant::now() + until_next_beat(shared.origin.elapsed(), period)
+}
+
 async fn send_receipt(
     shared: &TransportContext,
     connection: &mut Connection,
     from: NodeId,
     bytes: u64,
 ) -> Result<(), ConnectionError> {
-    shared.links.note_heard(from);
     if connection.has_partial_frame() {
         shared.deliver.peer_busy(from);
     }
@@ -165,5 +176,5 @@ impl TransportContext {
 }
 
 /// The longest delay before a receipt acknowledges the bytes of a partly received message. Other receipts are sent at
-/// the same times as the health reports.
+/// the ticks of the health reports.
 const BUSY_RECEIPT_AFTER: Duration = Duration::from_millis(100);

@@ -2,12 +2,13 @@
 //! heartbeats and votes that overtake a backlog.
 //!
 //! - It runs beside a stream of messages, and ends with that.
-//! - It is never idle and never has much to carry, so the system notices a cut link here first.
+//! - It carries little, but at least one report per second, so the system notices a cut link here first.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_node::health::ReportPace;
 use quorate_raft::NodeId;
 
 use super::TransportContext;
@@ -58,6 +59,7 @@ async fn send(
 ) -> Result<Infallible, ConnectionError> {
     let mut batch = Vec::new();
     let mut reports = shared.beat(REPORT_EVERY);
+    let mut pace = ReportPace::default();
     loop {
         let is_idle = !connection.is_writing();
         tokio::select! {
@@ -69,7 +71,12 @@ async fn send(
                 batch.drain(..).for_each(|envelope| frame::encode_message(&envelope, connection.queue()));
             }
             _ = reports.tick(), if is_idle => {
-                frame::encode(&Frame::Report(shared.links.own_report()), connection.queue());
+                let (report, generation) = shared.links.own_report();
+                let message_bytes = lane.with_backlog(|backlog| backlog.sent()).unwrap_or_default();
+                if !pace.on_tick(generation, message_bytes) {
+                    continue;
+                }
+                frame::encode(&Frame::Report(report), connection.queue());
             }
         }
         let bytes = connection.queue().len();

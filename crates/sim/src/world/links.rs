@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate_node::codec::frame;
-use quorate_node::link::Backlog;
+use quorate_node::link::{Backlog, ReadPosition, ReceiptPace};
 use quorate_raft::message::{PreVerdict, Verdict};
 use quorate_raft::{Envelope, Message, NodeId};
 
@@ -68,6 +68,7 @@ enum Lane {
 #[derive(Debug)]
 struct Connection {
     backlog: Backlog,
+    receipts: ReceiptPace,
     /// The bytes that have left the sender.
     carried: u64,
     /// True if these end in the middle of a frame.
@@ -187,6 +188,7 @@ impl Links {
         let timeout = env.profile().node.election_ticks;
         self.connections.entry((from, to)).or_insert_with(|| Connection {
             backlog: Backlog::new(timeout),
+            receipts: ReceiptPace::new(timeout),
             carried: 0,
             is_partial: false,
         })
@@ -262,7 +264,7 @@ impl Links {
         self.send_packet(env, cluster, &envelope.message, packet);
     }
 
-    /// Ticks the connection from `node` to `peer`, and delivers its receipt.
+    /// Ticks the connection from `node` to `peer`, and delivers a receipt if one is due.
     pub(super) fn tick_connection(
         &mut self,
         env: &Environment,
@@ -277,7 +279,13 @@ impl Links {
             return BusyEnds::default();
         }
 
-        connection.backlog.on_receipt(connection.carried);
+        let read = ReadPosition {
+            bytes: connection.carried,
+            is_partial: connection.is_partial,
+        };
+        if connection.receipts.on_tick(read) {
+            connection.backlog.on_receipt(read.bytes);
+        }
         BusyEnds {
             sender: connection.backlog.is_large(),
             receiver: connection.is_partial,

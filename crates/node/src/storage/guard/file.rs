@@ -180,6 +180,10 @@ impl DiskFile for GuardedFile {
     fn sync_data(&self) -> io::Result<()> {
         self.change(|file| file.sync_data())
     }
+
+    fn check_device(&self) -> io::Result<()> {
+        self.change(|file| file.check_device())
+    }
 }
 
 /// If descriptors are scarce, segments give theirs up first: other members can send their records.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_node::health::{
-    Cause, DiskWaits, Effect, Finding, Monitor, Operation, Sample, SpaceGauge, SpaceNeeds, Started, TICK,
-    Verdict, space_alarm,
+    Cause, DiskWaits, Effect, Finding, Monitor, Operation, ReportChanges, ReportPace, Sample, SpaceGauge,
+    SpaceNeeds, Started, TICK, Verdict, space_alarm,
 };
 use quorate_raft::{NodeId, Status};
 
@@ -22,6 +22,8 @@ use crate::world::probes::space_alarms::space_alarms;
 #[derive(Debug)]
 pub(crate) struct Health {
     monitor: Monitor,
+    report_changes: ReportChanges,
+    report_pace: ReportPace,
     disk: DiskWaits,
     space: SpaceGauge,
     /// The members that were last reported to the driver as out of space.
@@ -40,8 +42,8 @@ pub(in crate::world) enum DiskCall {
 pub(in crate::world) struct HealthTick {
     pub(in crate::world) verdict: Verdict,
     pub(in crate::world) status: Status,
-    /// The encoded report for the other members.
-    pub(in crate::world) report: Bytes,
+    /// The encoded report for the other members, if one is due.
+    pub(in crate::world) report: Option<Bytes>,
     /// The member to which this node should transfer leadership.
     pub(in crate::world) successor: Option<NodeId>,
     /// The members that are out of disk space, if that set has changed.
@@ -57,6 +59,8 @@ impl Cluster {
         if let Some(process) = self.process(node, life) {
             process.health = Some(Health {
                 monitor: Monitor::new(timeout, now),
+                report_changes: ReportChanges::default(),
+                report_pace: ReportPace::default(),
                 disk: DiskWaits::default(),
                 space,
                 without_space: BTreeSet::new(),
@@ -97,6 +101,11 @@ impl Cluster {
         let has_space_changed = without_space != health.without_space;
         health.without_space.clone_from(&without_space);
         let report = health.monitor.report().encode();
+        let generation = health
+            .report_changes
+            .observe(health.monitor.report(), verdict.state);
+        // Simulated monitors see only reports, so all links use the schedule of a link without messages.
+        let is_report_due = health.report_pace.on_tick(generation, 0);
         let successor = health.monitor.successor();
         if health.disk.next_probe() <= now && !health.calls.contains_key(&DiskCall::Probe) {
             self.begin_call(env, node, DiskCall::Probe);
@@ -108,7 +117,7 @@ impl Cluster {
         Some(HealthTick {
             verdict,
             status,
-            report,
+            report: is_report_due.then_some(report),
             successor,
             without_space: has_space_changed.then_some(without_space),
         })

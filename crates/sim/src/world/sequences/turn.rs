@@ -254,19 +254,13 @@ impl World {
             return Ok(());
         };
 
-        for peer in self
-            .cluster
-            .remaining_nodes()
-            .into_iter()
-            .filter(|peer| *peer != node)
-        {
-            self.links.transmit(
-                &mut self.env,
-                &mut self.cluster,
-                node,
-                peer,
-                Cargo::Report(tick.report.clone()),
-            );
+        if let Some(report) = &tick.report {
+            let nodes = self.cluster.remaining_nodes();
+            for peer in nodes.into_iter().filter(|peer| *peer != node) {
+                let cargo = Cargo::Report(report.clone());
+                self.links
+                    .transmit(&mut self.env, &mut self.cluster, node, peer, cargo);
+            }
         }
         self.env.schedule(TICK, ScheduledEvent::Verdict(node, life));
         if let Some(successor) = tick.successor {
