@@ -160,6 +160,8 @@ pub struct Driver<P: Ports> {
     /// Lease reads that the core does not have yet.
     lease_reads: Vec<Ticket>,
     clock: LeaseClock,
+    /// The last entry that was given to the apply side. Its write was given to the ports no later.
+    handed: Index,
     /// Empty between flushes. Kept so that its allocations are reused.
     ready: Ready,
 }
@@ -186,6 +188,7 @@ impl<P: Ports> Driver<P> {
             reads: Vec::new(),
             lease_reads: Vec::new(),
             clock: LeaseClock::default(),
+            handed: Index::ZERO,
             ready: Ready::default(),
         }
     }
@@ -318,10 +321,10 @@ impl<P: Ports> Driver<P> {
     /// Fails all waiting requests. The driver must not be used afterwards.
     pub fn stop(&mut self) {
         // Callers may have seen these entries applied, so the next start must know that they are committed.
-        // Entries that are not durable are left out, because a crash can still take them from the log.
+        // The index is stored after all earlier writes, so it must not include an entry whose write has not begun.
         let status = self.node.status();
-        self.ports
-            .keep_committed(status.commit_index.min(status.durable_index));
+        let written = status.durable_index.max(self.handed);
+        self.ports.keep_committed(status.commit_index.min(written));
         for waiting in self.waiting.drain() {
             self.fail(waiting, Failure::Stopped);
         }
@@ -351,6 +354,9 @@ impl<P: Ports> Driver<P> {
         }
         for request in ready.send_snapshots.drain(..) {
             self.ports.send_snapshot(request);
+        }
+        if let Some(last) = ready.apply.last() {
+            self.handed = last.id.index;
         }
         let mut task = ApplyTask {
             events: ready.events.drain(..).filter(concerns_machine).collect(),

@@ -10,6 +10,7 @@ mod settings;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use crate::candidate::deferral::Deferral;
 use crate::candidate::silence_timeout::SilenceTimeout;
 use crate::entry::{Entry, Payload};
 use crate::event::Event;
@@ -56,6 +57,8 @@ pub(crate) struct Core {
     pub(crate) without_space: BTreeSet<NodeId>,
     /// `None` if the node always waits for the election timeout.
     pub(crate) silence_timeout: Option<SilenceTimeout>,
+    /// The wait while another node campaigns with this node's pre-vote.
+    pub(crate) deferral: Deferral,
     /// The leader that this node has lost, until that one or another leader is heard of. If this node is elected,
     /// witnesses are not kept waiting for it. Always `None` in a group without witnesses.
     pub(crate) lost_leader: Option<NodeId>,
@@ -124,6 +127,7 @@ impl Core {
             transfer_backoff: TransferBackoff::new(config.election_ticks),
             without_space: BTreeSet::new(),
             silence_timeout: None,
+            deferral: Deferral::Unused,
             lost_leader: None,
             refused: None,
             told,
@@ -173,6 +177,7 @@ impl Core {
     pub(crate) fn on_tick(&mut self) {
         self.requests.on_tick(self.config.election_ticks);
         self.transfer_backoff.on_tick();
+        self.deferral.on_tick();
         if let Some(timeout) = &mut self.silence_timeout {
             timeout.on_tick();
         }
@@ -190,13 +195,9 @@ impl Core {
         self.writes.is_slow
     }
 
-    /// The last entry that may be applied. As a rule it is on this node's own disk, so that the state does not go
-    /// back at a restart. But a committed entry is on the disks of a quorum, and needs no slow one.
-    pub(crate) fn appliable_index(&self) -> Index {
-        match self.writes.is_slow {
-            true => self.log.commit_index(),
-            false => self.log.commit_index().min(self.log.durable_index()),
-        }
+    /// The ticks for which the disk has owed an answer.
+    pub(crate) fn disk_silent_ticks(&self) -> u32 {
+        self.writes.silent_ticks
     }
 
     /// True if the disk has owed an answer for an election timeout.
@@ -211,7 +212,7 @@ impl Core {
 
     /// True if this node may campaign now without a leader's request.
     pub(crate) fn is_free_to_campaign(&self) -> bool {
-        self.may_campaign() && !self.promise.forbids(self.id())
+        self.may_campaign() && !self.promise.forbids(self.id()) && !self.deferral.is_waiting()
     }
 
     /// True if this node may campaign at all. A learner only listens, a witness has no data to lead with, and
@@ -297,6 +298,7 @@ impl Core {
         self.hard_state = HardState { term, vote: None };
         // The leader of the new term has been told nothing yet.
         self.told = Index::ZERO;
+        self.deferral = Deferral::Unused;
         self.writes.hard_state_dirty = true;
         // The waiting messages are for a leader or candidate of an earlier term. By the time the disk is
         // ready, a leader of the new term may have replaced the entries that they are about.
@@ -518,7 +520,7 @@ impl Core {
         // `queue_apply` asks again for what is still missing.
         let Some(mut entries) = entries else { return };
         // A snapshot may have replaced some entries since they were asked for.
-        let up_to = self.appliable_index();
+        let up_to = self.log.commit_index();
         entries.retain(|entry| entry.id.index >= next && entry.id.index <= up_to);
         let whole = entries.first().is_some_and(|first| first.id.index == next);
         if whole && self.restoring.is_none() && entries.iter().all(|entry| self.log.contains(entry.id)) {

@@ -5,6 +5,7 @@
 //! - It does not follow a leader that lacks entries committed here. It sends that leader no answers and keeps
 //!   its log.
 
+use crate::candidate::deferral::Deferral;
 use crate::candidate::failover::Failover;
 use crate::core::Core;
 use crate::event::Event;
@@ -104,6 +105,11 @@ impl Follower {
         self.elapsed += 1;
         if let Some(leader) = self.leader {
             self.judge_silence(core, leader);
+        }
+        if let Some(leader) = self.leader.filter(|_| self.protects_leader(core)) {
+            for id in core.requests.reads_to_repeat(core.config.election_ticks) {
+                core.send(leader, Message::ReadIndex(id));
+            }
         }
         if self.elapsed >= self.timeout && self.leader.is_some() && !core.may_campaign() {
             // This node leaves the election to the others. Meanwhile it refuses requests, since the old
@@ -416,6 +422,7 @@ impl Follower {
             core.requests.on_leader(leader);
         }
         core.promise.make(leader);
+        core.deferral = Deferral::Unused;
         self.restart_election_timeout(core);
         true
     }

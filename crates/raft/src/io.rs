@@ -172,6 +172,8 @@ pub struct Ready {
     pub write: Option<Write>,
     /// Committed entries to apply to the state machine. Entries are delivered exactly once, in log order and
     /// without gaps. Report completion with [`Input::Applied`].
+    ///
+    /// A quorum has persisted these entries, but this node's own write may still be in progress.
     pub apply: Vec<Entry>,
     /// Confirmed reads. Each can be served once the state machine has applied its read index.
     pub reads: Vec<ReadReady>,

@@ -326,7 +326,10 @@ impl Node {
                     Role::Candidate(Candidate::new(core, Campaign::Transfer)),
                     Next::Stay,
                 ),
-                Next::Lead => (Role::Leader(Box::new(Leader::new(core))), Next::Stay),
+                Next::Lead => {
+                    let leader = Leader::new(core, |node| self.role.has_vote_of(node));
+                    (Role::Leader(Box::new(leader)), Next::Stay)
+                }
             };
         }
     }
@@ -631,6 +634,10 @@ impl Node {
 }
 
 impl Role {
+    fn has_vote_of(&self, node: NodeId) -> bool {
+        matches!(self, Self::Candidate(candidate) if candidate.has_vote_of(node))
+    }
+
     fn follow(&self, core: &mut Core, leader: Option<NodeId>) -> Self {
         Self::Follower(match (self, leader) {
             (Self::Follower(follower), None) => follower.in_newer_term(core),

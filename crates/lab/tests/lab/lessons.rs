@@ -265,7 +265,7 @@ fn refusals_are_told_with_their_reasons() {
     ] {
         assert_eq!(count_notes(&run, text), 1, "{text}");
     }
-    let run = open("nodes=4&do=0:timeout+n1,0:timeout+n3&t=600");
+    let run = open("nodes=4&do=0:cut+n1+n3,0:timeout+n1,0:timeout+n3,120:heal&t=600");
     assert_eq!(
         count_notes(
             &run,

@@ -3,7 +3,7 @@
 //! - A node votes once per term, for a log at least as up to date as its own (paper §5.2, §5.4.1).
 //! - Where leaders hold leases, a node that promised to support one leader votes for another only at that
 //!   leader's request.
-//! - The answer to a request for a pre-vote binds nobody and changes nothing (thesis §9.6).
+//! - The answer to a request for a pre-vote binds nobody, and changes neither term nor vote (thesis §9.6).
 
 use crate::event::Event;
 use crate::message::{Campaign, Message, PreVerdict, PreVoteResponse, RequestPreVote, RequestVote, Verdict};
@@ -39,6 +39,14 @@ impl Node {
         match &mut self.role {
             Role::Follower(follower) if matches!(verdict, PreVerdict::MoreUpToDate(_)) => {
                 follower.on_pre_vote_denied_for_log(&mut self.core)
+            }
+            Role::Follower(_) if verdict == PreVerdict::Granted => {
+                self.core.defer_campaign();
+                Next::Stay
+            }
+            Role::PreCandidate(_) if verdict == PreVerdict::Granted => {
+                let withdraws = self.core.is_outranked_by(from, msg.last) && self.core.defer_campaign();
+                if withdraws { Next::Follow(None) } else { Next::Stay }
             }
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => Next::Stay,
         }

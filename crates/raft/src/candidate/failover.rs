@@ -8,7 +8,7 @@
 //!   leader's next heartbeat cancels the report. So a wrong report does no harm.
 //! - Where leaders hold leases, a report shortens no promise. The campaign waits until the promise is over.
 //! - Followers take turns by rank, so that two of them seldom split the votes. A follower that denies another
-//!   its pre-vote because of its log takes over that one's turn.
+//!   its pre-vote because of its log takes over that one's turn. One that grants it waits: see `deferral`.
 //! - Reports reach the followers at different moments. A follower that denied a pre-vote for the leader's
 //!   sake grants it when its own report arrives, and a denied campaign is soon tried again, a few times.
 
@@ -16,6 +16,7 @@ use std::cmp::Reverse;
 
 use crate::candidate::Attempt;
 use crate::core::Core;
+use crate::members::configuration::Configuration;
 use crate::members::membership::MemberKind;
 use crate::message::{Message, PreVerdict, PreVoteResponse, RequestPreVote};
 use crate::types::NodeId;
@@ -46,7 +47,8 @@ impl Failover {
                 let answer = PreVoteResponse { term, verdict };
                 core.send(asker, Message::PreVoteResponse(answer));
                 // The other node may win with this answer, so it goes first.
-                turn.max(turn_ticks(core))
+                core.defer_campaign();
+                turn
             }
             // The node that asked cannot win with its log, so this node takes over its turn.
             Some((_, ask)) if !core.is_up_to_date(ask.last) => turn.saturating_sub(turn_ticks(core)),
@@ -113,10 +115,15 @@ pub(crate) fn turn_ticks(core: &Core) -> u32 {
     (core.config.election_ticks / 10).max(1)
 }
 
-/// The number of possible successors of `gone` whose turn comes before this node's: by priority, then by id.
+/// Sorts nodes in the order of their turns: by priority, then by id.
+pub(crate) fn turn_order(configuration: &Configuration, node: NodeId) -> impl Ord + use<> {
+    (Reverse(configuration.priority(node)), node)
+}
+
+/// The number of possible successors of `gone` whose turn comes before this node's.
 fn rank(core: &Core, gone: NodeId) -> u32 {
     let configuration = core.configuration();
-    let sort_key = |node: NodeId| (Reverse(configuration.priority(node)), node);
+    let sort_key = |node: NodeId| turn_order(configuration, node);
     let may_lead = |node: NodeId| {
         node != gone && configuration.is_voter(node) && configuration.kind(node) == MemberKind::Full
     };

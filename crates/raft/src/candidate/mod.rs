@@ -4,6 +4,7 @@
 //! - A pre-candidate follows nobody and keeps its term.
 //! - A candidate asks for votes once its vote for itself is on its disk, and counts that vote only then.
 
+pub(crate) mod deferral;
 pub(crate) mod elections;
 pub(crate) mod failover;
 pub(crate) mod fetch;
@@ -211,6 +212,11 @@ impl Candidate {
             self.verdicts.count(from, verdict);
         }
         self.next(core)
+    }
+
+    /// True if `node` has granted its vote.
+    pub(crate) fn has_vote_of(&self, node: NodeId) -> bool {
+        self.verdicts.0.get(&node) == Some(&Verdict::Granted)
     }
 
     fn next(&self, core: &Core) -> Next {

@@ -12,8 +12,8 @@ use crate::types::Index;
 impl Core {
     /// True if [`Core::gather_ready`] has anything to return.
     pub(crate) fn has_ready(&mut self) -> bool {
-        // Here and not at each cause, which may be a commit, a finished write, or entries that were applied.
-        if self.log.handed_index() < self.appliable_index() {
+        // Here and not at each cause, which may be a commit, a finished read, or entries that were applied.
+        if self.log.handed_index() < self.log.commit_index() {
             self.queue_apply();
         }
         self.announced.is_none()
@@ -97,12 +97,12 @@ impl Core {
     }
 
     /// Hands out committed entries to be applied, within the limit, and asks the caller for those not in
-    /// memory.
+    /// memory. They need not be on this node's own disk, because a quorum has stored them.
     #[inline(never)]
     fn queue_apply(&mut self) {
         let limit = self.config.limits.max_applying_bytes;
         while self.restoring.is_none() && !self.apply.reading && self.apply.bytes < limit {
-            let (from, to) = (self.log.handed_index().next(), self.appliable_index());
+            let (from, to) = (self.log.handed_index().next(), self.log.commit_index());
             if from > to {
                 return;
             }

@@ -2,6 +2,7 @@
 //!
 //! - A voter with space outranks one without, whose log will soon stall. Otherwise the priority decides.
 //! - It hands over only to a voter that can lead: one that is alive and acknowledges what it is sent.
+//! - With a stalled disk, it also needs evidence that the other disks work: see `stall_probe`.
 //! - Until then, a leader with a stalled disk still sends heartbeats and confirms reads, which need no disk.
 //!   If nobody else can lead it stays, since stepping down would gain nothing.
 //! - It hands over to a voter of higher rank after leading for an election timeout, and doubles the wait
@@ -71,6 +72,7 @@ impl Leader {
             core.transfer_backoff.wait_for_end();
             return Next::Stay;
         }
+        self.tick_stall_probe(core);
         if core.disk_is_stalled() {
             return self.transfer_from_stalled_disk(core);
         }
@@ -88,6 +90,9 @@ impl Leader {
     /// A leader keeps entries in memory until they are on its own disk, so with a stalled one it soon has to refuse
     /// commands.
     fn transfer_from_stalled_disk(&mut self, core: &mut Core) -> Next {
+        if !self.stall_probe.others_can_commit(core) {
+            return Next::Stay;
+        }
         let able = self.able_successors(core);
         let best = able.max_by_key(|node| {
             let reached = self.progress.get(node).map(|progress| progress.match_index());

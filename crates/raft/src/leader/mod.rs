@@ -14,6 +14,7 @@ pub(crate) mod lease;
 pub(crate) mod progress;
 pub(crate) mod reads;
 pub(crate) mod replicate;
+mod stall_probe;
 
 use std::collections::BTreeMap;
 
@@ -28,6 +29,7 @@ use crate::leader::lease::Lease;
 use crate::leader::progress::Progress;
 use crate::leader::reads::{ReadQueue, Reader, refuse_read};
 use crate::leader::replicate::{Replica, compare, send_append, send_entries, tell_commit};
+use crate::leader::stall_probe::StallProbe;
 use crate::members::membership::MemberKind;
 use crate::message::{
     AppendEntriesResponse, Forward, ForwardResponse, Forwarded, Heartbeat, HeartbeatResponse, Message,
@@ -53,17 +55,25 @@ pub(crate) struct Leader {
     /// removed and added again must not have an old forward taken twice.
     forwards: BTreeMap<NodeId, AcceptedForwards>,
     pub(crate) handover: Option<LeadershipTransfer>,
+    stall_probe: StallProbe,
 }
 
 impl Leader {
-    pub(crate) fn new(core: &mut Core) -> Self {
+    /// Starts a leadership. `has_voted` is true for the nodes whose votes elected this leader.
+    pub(crate) fn new(core: &mut Core, has_voted: impl Fn(NodeId) -> bool) -> Self {
         core.event(Event::BecameLeader { term: core.term() });
         core.requests.on_leader(core.id());
         let last = core.log.last().index;
         let progress = core
             .peers()
             .into_iter()
-            .map(|peer| (peer, Progress::new(last)))
+            .map(|peer| {
+                if has_voted(peer) && core.configuration().kind(peer) == MemberKind::Full {
+                    (peer, Progress::pipelined(last))
+                } else {
+                    (peer, Progress::new(last))
+                }
+            })
             .collect();
         // Thesis §3.6.2 and §6.4: only with an entry of this term can earlier ones be committed, and reads be
         // served.
@@ -80,6 +90,7 @@ impl Leader {
             forwards: BTreeMap::new(),
             removed_members: RemovedMembers::new(),
             handover: None,
+            stall_probe: StallProbe::default(),
         };
         if let Some(lost) = core.lost_leader {
             // Otherwise witnesses would be sent nothing for an election timeout: see `witness_limit`.
@@ -127,6 +138,13 @@ impl Leader {
         }
     }
 
+    /// Notes that clients of `peer` wait until it has applied the entry at `index`.
+    fn note_awaited(&mut self, peer: NodeId, index: Index) {
+        if let Some(progress) = self.progress.get_mut(&peer) {
+            progress.note_awaited(index);
+        }
+    }
+
     /// Appends commands of this node's clients. They are answered once they are committed.
     pub(crate) fn propose(&mut self, core: &mut Core, mut proposals: Vec<Proposal>) {
         let mut uncommitted = self.uncommitted.bytes();
@@ -168,6 +186,7 @@ impl Leader {
                 self.uncommitted
                     .extend(first, msg.commands.iter().map(command_weight));
                 core.log.append_commands(core.term(), msg.commands.into_iter());
+                self.note_awaited(from, core.log.last().index);
                 Forwarded::Appended { first }
             }
         };
@@ -230,6 +249,7 @@ impl Leader {
     /// Thesis §10.2.1: the leader sends entries while it writes them, and counts its own copy only once that
     /// is on its disk.
     pub(crate) fn on_persisted(&mut self, core: &mut Core) -> Next {
+        self.stall_probe.end();
         self.free_uncommitted(core);
         self.advance_commit(core);
         self.continue_change(core)
@@ -423,7 +443,8 @@ impl Leader {
             }
             return;
         }
-        let agree = core.log.last_id_not_after(hint).index;
+        // If the hint precedes this log, the follower needs a snapshot, and another probe would only be rejected.
+        let agree = core.log.last_id_not_after(hint).index.min(hint.index);
         progress.on_rejected(prev.index, agree);
     }
 

@@ -17,6 +17,8 @@ pub(crate) struct Progress {
     mode: Mode,
     /// The highest commit index that the follower was told, within what it had been sent.
     told_commit: Index,
+    /// The highest index that the follower must apply to respond to its clients.
+    awaited: Index,
     /// The latest round of heartbeats that it answered.
     acked_round: Round,
     /// Ticks since the leader heard from it.
@@ -87,6 +89,7 @@ impl Progress {
                 sent: None,
             },
             told_commit: Index::ZERO,
+            awaited: Index::ZERO,
             acked_round: Round(0),
             silent_ticks: 0,
             gone: false,
@@ -96,6 +99,20 @@ impl Progress {
             contradicts_itself: false,
             retry_due: false,
             restored_to: None,
+        }
+    }
+
+    /// A follower that has just voted for a new leader. It is reachable and usually has the same log, so the
+    /// first commands follow the leader's first append without waiting a round trip for its acknowledgment.
+    /// If the logs differ, the follower rejects these appends and the leader falls back to probing.
+    pub(crate) fn pipelined(last: Index) -> Self {
+        let mode = Mode::Replicate {
+            next_index: last.next(),
+            inflight: Inflight::default(),
+        };
+        Self {
+            mode,
+            ..Self::new(last)
         }
     }
 
@@ -114,6 +131,15 @@ impl Progress {
     /// Notes that the follower is told the commit index `index`.
     pub(crate) fn note_told_commit(&mut self, index: Index) {
         self.told_commit = self.told_commit.max(index);
+    }
+
+    pub(crate) fn note_awaited(&mut self, index: Index) {
+        self.awaited = self.awaited.max(index);
+    }
+
+    /// True if clients of the follower wait for an entry that it has not been told is committed.
+    pub(crate) fn awaits_commit(&self) -> bool {
+        self.awaited > self.told_commit
     }
 
     pub(crate) fn is_replicating(&self) -> bool {

@@ -5,9 +5,12 @@
 //! - It is served at the commit index that held when the round began.
 //! - No round begins before the leader has committed an entry of its own term. Until then its commit index
 //!   may be behind what earlier leaders acknowledged (docs/internals/scenarios.md S26).
-//! - One round is under way at a time. Reads that arrive meanwhile share the next one.
+//! - Rounds overlap, so a read takes one round trip even if it arrives during an earlier round.
+//! - A follower's read needs no round if that follower and the leader are a quorum.
 //! - A leader with a lease answers at once if the client accepts that (thesis §6.4.1): when it read its clock
 //!   for this read, no other leader could have committed anything.
+
+use std::collections::VecDeque;
 
 use crate::core::Core;
 use crate::io::Rejection;
@@ -31,7 +34,10 @@ pub(crate) enum Reader {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadQueue {
     waiting: Vec<Reader>,
-    confirming: Option<ReadRound>,
+    /// The rounds in progress, oldest first.
+    confirming: VecDeque<ReadRound>,
+    /// The number of readers in `waiting` and `confirming`.
+    len: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -43,48 +49,42 @@ struct ReadRound {
 
 impl ReadQueue {
     pub(crate) fn len(&self) -> usize {
-        self.waiting.len()
-            + self
-                .confirming
-                .as_ref()
-                .map_or(0, |confirming| confirming.readers.len())
+        self.len
     }
 
     pub(crate) fn push(&mut self, reader: Reader) {
+        self.len += 1;
         self.waiting.push(reader);
     }
 
-    /// True if reads wait and no round is under way.
+    /// True if reads wait and another round may begin.
     pub(crate) fn wants_round(&self) -> bool {
-        self.confirming.is_none() && !self.waiting.is_empty()
+        !self.waiting.is_empty() && self.confirming.len() < MAX_READ_ROUNDS
     }
 
     /// Begins `round` for all waiting reads, which are served at `index`.
     pub(crate) fn begin(&mut self, round: Round, index: Index) {
         let readers = std::mem::take(&mut self.waiting);
-        self.confirming = Some(ReadRound {
+        self.confirming.push_back(ReadRound {
             round,
             index,
             readers,
         });
     }
 
-    /// Takes the reads that are confirmed if a quorum has answered all rounds up to `acked`, and the index to
-    /// serve them at.
+    /// Takes the reads of the oldest round, and the index to serve them at, if that round is no later than
+    /// `acked`, which a quorum has answered.
     pub(crate) fn confirm(&mut self, acked: Round) -> Option<(Index, Vec<Reader>)> {
-        let confirmed = self.confirming.take_if(|confirming| confirming.round <= acked)?;
+        let confirmed = self.confirming.pop_front_if(|oldest| oldest.round <= acked)?;
+        self.len -= confirmed.readers.len();
         Some((confirmed.index, confirmed.readers))
     }
 
     /// Takes all reads, since the leadership is over.
     pub(crate) fn drain(&mut self) -> Vec<Reader> {
-        let mut readers = std::mem::take(&mut self.waiting);
-        readers.extend(
-            self.confirming
-                .take()
-                .into_iter()
-                .flat_map(|confirming| confirming.readers),
-        );
+        let queue = std::mem::take(self);
+        let mut readers = queue.waiting;
+        readers.extend(queue.confirming.into_iter().flat_map(|round| round.readers));
         readers
     }
 }
@@ -124,8 +124,17 @@ impl Leader {
 
     /// Thesis §6.4: a follower can answer reads from its own state machine once it knows a current commit
     /// index.
+    ///
+    /// The follower sent this request in the leader's term after its reads had begun. For those reads, that is
+    /// the same evidence as a response to a heartbeat. It says nothing about any other read, which may have
+    /// begun after the request was sent. See `docs/internals/design/latency.md`.
     pub(crate) fn on_read_index(&mut self, core: &mut Core, from: NodeId, id: ReadId) {
-        if self.reads.len() >= core.config.limits.max_pending_reads {
+        let is_confirmed = core
+            .configuration()
+            .has_quorum(|node| node == from || node == core.id());
+        if is_confirmed && has_committed_own(core) {
+            self.answer_read(core, Reader::Peer(from, id), core.log.commit_index());
+        } else if self.reads.len() >= core.config.limits.max_pending_reads {
             refuse_read(core, from, id);
         } else {
             self.reads.push(Reader::Peer(from, id));
@@ -179,19 +188,25 @@ impl Leader {
         };
         let acked = Round(core.configuration().quorum_value(acked).unwrap_or(0));
         self.lease.on_acked(acked);
-        let Some((index, readers)) = self.reads.confirm(acked) else {
-            return;
-        };
-        for reader in readers {
-            match reader {
-                Reader::Client(ticket) => core.requests.read_ready(ticket, index),
-                Reader::Peer(peer, id) => {
-                    let answer = ReadIndexResponse {
-                        id,
-                        outcome: ReadOutcome::Ready(index),
-                    };
-                    core.send(peer, Message::ReadIndexResponse(answer));
-                }
+        while let Some((index, readers)) = self.reads.confirm(acked) {
+            for reader in readers {
+                self.answer_read(core, reader, index);
+            }
+        }
+    }
+
+    /// Lets a confirmed read proceed once the entries up to `index` are applied.
+    #[inline]
+    fn answer_read(&mut self, core: &mut Core, reader: Reader, index: Index) {
+        match reader {
+            Reader::Client(ticket) => core.requests.read_ready(ticket, index),
+            Reader::Peer(peer, id) => {
+                self.note_awaited(peer, index);
+                let outcome = ReadOutcome::Ready(index);
+                core.send(
+                    peer,
+                    Message::ReadIndexResponse(ReadIndexResponse { id, outcome }),
+                );
             }
         }
     }
@@ -210,3 +225,7 @@ pub(crate) fn refuse_read(core: &mut Core, peer: NodeId, id: ReadId) {
     };
     core.send(peer, Message::ReadIndexResponse(answer));
 }
+
+/// The most rounds in progress at once. It bounds the heartbeats sent to followers that do not respond. Further
+/// reads share the next round.
+const MAX_READ_ROUNDS: usize = 64;

@@ -87,12 +87,28 @@ pub(crate) fn compare(core: &mut Core, peer: NodeId, index: Index) -> bool {
     true
 }
 
-/// Tells a follower the commit index, as far as its log is known to agree, if that is news. So it can apply
-/// entries without waiting for the next heartbeat.
+/// Tells a follower the commit index if that is news, so that it can apply entries without waiting for the next
+/// heartbeat.
 pub(crate) fn tell_commit(core: &mut Core, peer: NodeId, progress: &mut Progress) {
-    let commit = core.log.commit_index().min(progress.match_index());
-    if progress.is_replicating() && commit > progress.told_commit() {
-        progress.note_told_commit(commit);
+    if !progress.is_replicating() {
+        return;
+    }
+    // A follower's clients should not wait for its disk if a quorum has the entries without it.
+    let limit = if progress.awaits_commit() {
+        progress.next_index().prev()
+    } else {
+        progress.match_index()
+    };
+    let commit = core.log.commit_index().min(limit);
+    if commit <= progress.told_commit() {
+        return;
+    }
+    progress.note_told_commit(commit);
+    if commit <= progress.match_index() {
         core.send(peer, Message::Commit(commit));
+    } else {
+        // `Commit` also asserts that the follower has acknowledged the entries. An empty append does not: the
+        // follower checks that it has them. If the entry was compacted, a later heartbeat carries the index.
+        compare(core, peer, commit);
     }
 }

@@ -152,7 +152,9 @@ impl Forwards {
     /// `timeout` ticks.
     pub(crate) fn is_to_ask(&self, term: Term, timeout: u32) -> bool {
         let newest = self.out.last_key_value();
-        newest.is_some_and(|(_, newest)| newest.term == term && newest.age >= timeout)
+        // The question is itself a forward. A distant leader would otherwise be asked about each question in turn.
+        let has_commands = self.out.values().any(|forward| !forward.commands.is_empty());
+        has_commands && newest.is_some_and(|(_, newest)| newest.term == term && newest.age >= timeout)
     }
 
     /// `entry` is committed, and no leader has said whose command it is. Must be called in the order of the

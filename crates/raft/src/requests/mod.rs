@@ -52,7 +52,9 @@ struct RequestedTransfer {
 #[derive(Clone, Debug)]
 struct ForwardedRead {
     tickets: Vec<Ticket>,
+    /// Ticks since the request was last sent.
     age: u32,
+    repeats: u32,
 }
 
 impl Requests {
@@ -325,12 +327,33 @@ impl Requests {
     /// Keeps reads that are sent to the leader in one request. Returns its id.
     pub(crate) fn ask_read_index(&mut self, tickets: Vec<Ticket>) -> ReadId {
         self.last_seq += 1;
-        self.reads
-            .insert(self.last_seq, ForwardedRead { tickets, age: 0 });
+        let read = ForwardedRead {
+            tickets,
+            age: 0,
+            repeats: 0,
+        };
+        self.reads.insert(self.last_seq, read);
         ReadId {
             session: self.session,
             seq: self.last_seq,
         }
+    }
+
+    /// Returns the read requests to send again, because they have had no answer for `timeout` ticks.
+    ///
+    /// A request may have been lost, or the leader may be far away. Repeating it under the same id covers both
+    /// cases: every copy was sent after its reads began, so the answer to any of them is valid.
+    pub(crate) fn reads_to_repeat(&mut self, timeout: u32) -> Vec<ReadId> {
+        let session = self.session;
+        let mut due = Vec::new();
+        for (&seq, read) in &mut self.reads {
+            if read.age >= timeout && read.repeats < MAX_READ_REPEATS {
+                read.age = 0;
+                read.repeats += 1;
+                due.push(ReadId { session, seq });
+            }
+        }
+        due
     }
 
     pub(crate) fn pending_reads(&self) -> usize {
@@ -410,12 +433,9 @@ impl Requests {
                 self.end_transfer(Outcome::Unknown);
             }
         }
-        // Numbers grow with time, so the first request of a map is the oldest.
-        while let Some(read) = self.reads.first_entry()
-            && read.get().age > timeout
-        {
-            let tickets = read.remove().tickets;
-            self.reject_all(tickets, Rejection::NotLeader { leader: None });
+        let expired: Vec<_> = self.reads.extract_if(.., |_, read| read.age > timeout).collect();
+        for (_, read) in expired {
+            self.reject_all(read.tickets, Rejection::NotLeader { leader: None });
         }
     }
 
@@ -441,6 +461,10 @@ impl Requests {
 /// Election timeouts for which a node waits for another leader, to learn what became of requests to the last
 /// one.
 const MAX_OUTAGE: u32 = 8;
+
+/// The number of times that a read request is repeated. A read takes at most two round trips, and each is shorter
+/// than an election timeout wherever a leader can be elected.
+const MAX_READ_REPEATS: u32 = 2;
 
 /// The outcome of a command that was to be the entry `id`, when `entry` is committed at that index.
 fn outcome_of(id: EntryId, entry: &Entry) -> Outcome {

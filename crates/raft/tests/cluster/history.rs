@@ -201,8 +201,8 @@ impl History {
             "{node} applies {entry}, and {committed:?} is committed"
         );
         assert!(
-            member.durable.holds(entry.id) || member.has_waited_for_disk,
-            "{node} applies {entry}, which its disk may forget, and that is not slow"
+            member.written.holds(entry.id),
+            "{node} applies {entry}, which it has not begun to write"
         );
     }
 

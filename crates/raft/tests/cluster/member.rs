@@ -32,8 +32,6 @@ pub(crate) struct Member {
     /// The disk once all writes under way are done.
     pub(crate) written: Disk,
     pub(super) writes: VecDeque<Write>,
-    /// True if a tick has passed since there last was no write under way.
-    pub(super) has_waited_for_disk: bool,
     pub(super) applying: VecDeque<Entry>,
     pub(super) applied: Index,
     pub(super) handed: Index,
@@ -56,7 +54,6 @@ impl Member {
             kind,
             written: Disk::new(configuration),
             writes: VecDeque::new(),
-            has_waited_for_disk: false,
             applying: VecDeque::new(),
             applied: Index::ZERO,
             handed: Index::ZERO,

@@ -486,8 +486,6 @@ impl Cluster {
 
     fn feed(&mut self, id: NodeId, input: Input) {
         let member = member_mut(&mut self.members, id);
-        member.has_waited_for_disk |= matches!(input, Input::Tick);
-        member.has_waited_for_disk &= !member.writes.is_empty();
         let node = member.node.as_mut().unwrap_or_else(|| panic!("{id} is down"));
         let before = node.view();
         node.step(input);

@@ -145,7 +145,7 @@ pub fn describe_entry(data_dir: impl AsRef<Path>, index: u64) -> Result<String, 
     let text = match entry.payload {
         Payload::Command(command) => describe_command(command),
         Payload::Configuration(members) => format!("membership change to {members}"),
-        Payload::Noop => "no-op appended by a new leader".to_owned(),
+        Payload::Noop => "no-op appended by a leader".to_owned(),
         Payload::Stripped => "command (payload is not stored on a witness)".to_owned(),
     };
     Ok(format!("entry {}: {text}", entry.id))

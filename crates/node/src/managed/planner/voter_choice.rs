@@ -68,9 +68,8 @@ impl Planner<'_> {
         Target::of(&self.status.configuration).info().contains_key(&node)
     }
 
-    /// True for the leader, and for a member that has responded to it in this term. Each term starts in probe mode
-    /// with a match index of zero, and only a response advances either. A member that has only rejected entries
-    /// does not count.
+    /// True for the leader, and for a member that has responded to it in this term. Only a vote or a response takes a
+    /// member out of probe mode, or raises its match index. A member that has only rejected entries does not count.
     fn has_responded(&self, node: NodeId) -> bool {
         let progress = self.status.progress.get(&node);
         node == self.status.id

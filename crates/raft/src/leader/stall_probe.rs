@@ -1,0 +1,57 @@
+//! Finds out whether the other voters' disks work while the leader's disk does not respond.
+//!
+//! Members that share a storage system stall together, and then a leader change only prolongs the outage.
+//! Acknowledgments of earlier entries prove nothing, because they may date from just before the stall. The leader
+//! therefore appends an empty entry during its stall. If that probe commits, a quorum has stored it without the
+//! leader, and that quorum can also elect a successor.
+
+use crate::core::Core;
+use crate::entry::Payload;
+use crate::leader::Leader;
+use crate::types::Index;
+
+/// A leader's most recent probe.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct StallProbe {
+    index: Index,
+    /// The ticks since the probe was committed. `None` if the leader's disk has responded since it was appended.
+    committed_ticks: Option<u32>,
+}
+
+impl StallProbe {
+    /// The leader's disk has responded, so the next stall needs a new probe.
+    pub(super) fn end(&mut self) {
+        self.committed_ticks = None;
+    }
+
+    /// True if a quorum has working disks although the leader's is stalled. Disks do not recover from a shared
+    /// stall at exactly the same moment, so the leader's disk gets a quarter of an election timeout to follow.
+    pub(super) fn others_can_commit(self, core: &Core) -> bool {
+        self.committed_ticks
+            .is_some_and(|ticks| ticks > core.config.election_ticks / 4)
+    }
+}
+
+impl Leader {
+    /// Appends a probe after half an election timeout without a response from the disk. Its result is then known
+    /// by the time that the disk counts as stalled.
+    pub(super) fn tick_stall_probe(&mut self, core: &mut Core) {
+        let index = self.stall_probe.index;
+        if let Some(ticks) = &mut self.stall_probe.committed_ticks {
+            if core.log.commit_index() >= index {
+                *ticks = ticks.saturating_add(1);
+            }
+            return;
+        }
+        // On a disk that is always this slow, each probe would otherwise cause another one.
+        let writes_only_probe = core.log.last().index == index && core.log.durable_index().next() == index;
+        let is_due = core.disk_silent_ticks() >= core.config.election_ticks.div_ceil(2);
+        let others_are_quorum = || core.configuration().has_quorum(|node| node != core.id());
+        if is_due && !writes_only_probe && others_are_quorum() {
+            self.stall_probe = StallProbe {
+                index: self.append(core, Payload::Noop).index,
+                committed_ticks: Some(0),
+            };
+        }
+    }
+}
