@@ -474,6 +474,20 @@ AcknowledgedIsDurable ==
             /\ led[t].acks[m] <= Len(Disk(m).log)
             /\ SubSeq(Disk(m).log, 1, led[t].acks[m]) = SubSeq(led[t].log, 1, led[t].acks[m])
 
+\* Thesis 6.4: the nodes that can still confirm a read of leader n.  A heartbeat response and a follower's
+\* read request both show this of their sender.  Its term in memory is at least the one on its disk.
+Confirming(n) == {m \in Nodes : Disk(m).term <= Mem(n).term}
+
+HasCommittedOwn(n) == commit[n] > 0 /\ Mem(n).log[commit[n]].term = Mem(n).term
+
+ConfirmsRead(c, set) == HasQuorum(c, set)
+
+\* While they are a quorum, no entry is committed beyond that leader's commit index.
+ReadIndexIsCurrent ==
+    \A n \in Nodes :
+        (role[n] = "leader" /\ HasCommittedOwn(n) /\ ConfirmsRead(Conf(n), Confirming(n)))
+            => commit[n] = Len(committed)
+
 \* A second change begins when the first is committed.
 OneChangeAtATime ==
     \A n \in Nodes :

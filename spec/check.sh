@@ -157,6 +157,7 @@ mutants() {
         -e "$(without SuccessiveQuorumsMeet)"
     breaks union-quorum SuccessiveQuorumsMeet members -e "$(put HasQuorum Union)"
     breaks incoming-quorum SuccessiveQuorumsMeet members -e "$(put HasQuorum Incoming)"
+    breaks incoming-read ReadIndexIsCurrent members -e "$(put ConfirmsRead Incoming)"
     breaks late-conf ElectionSafety members -e "$(put Conf LateConf)"
 }
 

@@ -7,14 +7,16 @@
 //!   What happens to other nodes is no reason. A report that the leader is gone changes no term (ADR 0009).
 //! - A node that learns its timeout may take its leader for gone once a heartbeat is four ticks late (ADR 0061).
 //! - A node asks for pre-votes before it campaigns, unless a leader told it to campaign.
+//! - A leader gives way because of its stalled disk only after the others have committed an entry without it.
 //!
 //! A node that breaks these rules harms no data, so no other check would notice it: it only keeps the cluster from
 //! working. Time is counted in ticks of the node's own clock.
 
 use quorate_node::driver::DriverInput;
+use quorate_raft::event::StepDown;
 use quorate_raft::invariants::View;
 use quorate_raft::message::{Campaign, Message, PreVerdict};
-use quorate_raft::{Envelope, Event, NodeId, RoleKind, Term};
+use quorate_raft::{Envelope, Event, Index, NodeId, RoleKind, Term};
 
 use crate::invariant::{Invariant, Violation};
 use crate::ports::Input;
@@ -29,6 +31,10 @@ pub(crate) struct DisruptionCheck {
     heard: Option<HeardLeader>,
     /// True if the node has asked for pre-votes and has taken no other role since.
     asked: bool,
+    /// The end of the log when the disk last responded.
+    last_at_sync: Index,
+    /// True if a later entry was committed when this node last began a leadership transfer.
+    others_committed: bool,
     turn: TurnInputs,
 }
 
@@ -48,6 +54,8 @@ struct TurnInputs {
     heard: Option<HeardLeader>,
     /// True if the node was told to campaign, in its own term or a later one.
     called: bool,
+    /// The end of the log before this turn, if the disk has responded.
+    last_at_sync: Option<Index>,
     /// The peers whose processes are gone.
     gone: Vec<NodeId>,
     /// The messages with terms that the node has not seen, in order.
@@ -69,6 +77,8 @@ impl DisruptionCheck {
             least_timeout: election_ticks,
             heard: None,
             asked: false,
+            last_at_sync: Index::ZERO,
+            others_committed: false,
             turn: TurnInputs::default(),
         }
     }
@@ -86,6 +96,8 @@ impl DisruptionCheck {
             self.turn.tick();
         } else if let DriverInput::PeerGone(peer) = input {
             self.turn.gone.push(*peer);
+        } else if matches!(input, DriverInput::Persisted(_)) {
+            self.turn.last_at_sync = Some(before.last.index);
         }
     }
 
@@ -101,7 +113,9 @@ impl DisruptionCheck {
         let leader_to_respect = self.leader_to_respect(&turn);
         for event in &step.events {
             self.observe(after.id, event, &turn, leader_to_respect)?;
+            self.check_handover(after, event)?;
         }
+        self.last_at_sync = turn.last_at_sync.unwrap_or(self.last_at_sync);
         if let Some(heard) = leader_to_respect {
             step.sends
                 .iter()
@@ -110,6 +124,25 @@ impl DisruptionCheck {
         }
         self.heard = self.now_heard(after, &turn);
         Ok(())
+    }
+
+    fn check_handover(&mut self, after: &View, event: &Event) -> Result<(), Violation> {
+        if matches!(event, Event::TransferStarted { .. }) {
+            self.others_committed = after.commit_index > self.last_at_sync;
+        }
+        let gives_way = matches!(
+            event,
+            Event::SteppedDown {
+                reason: StepDown::StalledDisk,
+                ..
+            }
+        );
+        Invariant::LeaderSheltered.require(!gives_way || self.others_committed, || {
+            format!(
+                "{} stepped down because of its stalled disk, without evidence that the other voters can commit",
+                after.id
+            )
+        })
     }
 
     fn check_suspicion(&self, node: NodeId, leader: NodeId, turn: &TurnInputs) -> Result<(), Violation> {

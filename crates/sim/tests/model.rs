@@ -2,7 +2,9 @@
 
 use quorate_raft::NodeId;
 use quorate_sim::Invariant;
-use quorate_sim::model::{Bounds, Coverage, Findings, Flaw, Order, Start, explore, explore_from};
+use quorate_sim::model::{
+    Bounds, Coverage, Findings, Flaw, Order, Start, explore, explore_from, explore_reads,
+};
 
 fn one_election() -> Bounds {
     Bounds {
@@ -83,6 +85,22 @@ fn a_fetched_log_breaks_no_promise_to_a_leader_that_comes_back() {
 fn no_answer_about_a_log_is_sent_after_a_fetched_one_has_replaced_it() {
     let bounds = &Bounds::of_fetched_logs()[0];
     check_sound(bounds, explore_from(Start::AnswerWaits, bounds, Flaw::None));
+}
+
+#[test]
+fn reads_beside_a_write_are_never_stale() {
+    let (bounds, reads) = Bounds::of_reads()[0];
+    assert_eq!(check_sound(&bounds, explore_reads(&bounds, reads)).committed, 2);
+}
+
+#[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
+fn reads_during_a_leader_change_are_never_stale() {
+    for (bounds, reads) in &Bounds::of_reads()[1..] {
+        let findings = check_sound(bounds, explore_reads(bounds, *reads));
+        println!("{reads} reads: {findings}");
+        assert!(findings.leaders.contains(&(2, NodeId(2))), "{findings}");
+    }
 }
 
 fn check_found(bounds: &Bounds, flaw: Flaw, wanted: Invariant) {

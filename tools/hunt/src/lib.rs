@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quorate_mutants::{Area, Mutant, Switch};
 use quorate_node::StateMachine;
-use quorate_sim::model::{Bounds, Counterexample, Flaw, Start, explore_from};
+use quorate_sim::model::{Bounds, Counterexample, Flaw, Start, explore_from, explore_reads};
 use quorate_sim::{Failure, Kind, Options, Report, Scenario, Simulation, Time};
 use serde::{Deserialize, Serialize};
 
@@ -68,10 +68,16 @@ pub fn hunt(mutant: Mutant, seeds: Range<u64>) -> Hunt {
     hunt
 }
 
-/// Looks for one of the two bugs that need a leader to come back while a log is fetched, which random runs seldom
-/// reach. The exhaustive model starts there. Returns `None` for all other bugs.
+/// Searches the exhaustive model for a bug in the confirmation of reads, or for one that needs a leader to come back
+/// while a log is fetched, which random runs seldom reach. Returns `None` for all other bugs.
 #[must_use]
 pub fn hunt_in_model(mutant: Mutant) -> Option<Counterexample> {
+    if [Mutant::M55, Mutant::M57, Mutant::M205].contains(&mutant) {
+        let _switch = Switch::on(mutant);
+        return Bounds::of_reads()
+            .iter()
+            .find_map(|(bounds, reads)| explore_reads(bounds, *reads).counterexample);
+    }
     let starts = [
         (Mutant::M83, Start::AnswerWaits),
         (Mutant::M84, Start::LogToFetch),

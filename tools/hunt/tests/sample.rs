@@ -100,6 +100,12 @@ fn answers_about_a_replaced_log_are_found() {
 }
 
 #[test]
+fn stale_reads_are_found_in_the_model() {
+    check_found_in_model(Mutant::M55);
+    check_found_in_model(Mutant::M205);
+}
+
+#[test]
 fn a_time_that_follows_one_clock_is_found() {
     let found = hunt_in_machine(Mutant::M146).expect("a seed finds it");
     assert!(found.problem.contains("follows one wrong clock"), "{found}");

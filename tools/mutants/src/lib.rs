@@ -258,6 +258,13 @@ mutants! {
     M201 Recovery "A rebuild leaves the members that have a leader running.";
     M202 Recovery "A recovery ranks sources only by their commit index.";
     M203 Recovery "A recovery is canceled after its build has started.";
+    M204 Client "A follower's request confirms its read even if it and the leader are not a quorum.";
+    M205 Client "The answer to a round of heartbeats also confirms the rounds that began later.";
+    M206 Client "A follower's read is confirmed before the leader has committed an entry of its own term.";
+    M207 Vote "A node that has granted a pre-vote defers its own campaign forever.";
+    M208 Append "A new leader assumes that the nodes which voted for it have its whole log.";
+    M209 Append "A follower whose clients wait is sent `Commit` for entries that it has not acknowledged.";
+    M210 Limping "A leader with a stalled disk hands over without evidence that the other disks work.";
 }
 
 impl fmt::Display for Mutant {

@@ -2,7 +2,7 @@
 //!
 //! The core checks the invariants of a single node (I2, I6: nothing goes back in one life) itself, at each step.
 
-use quorate_raft::{EntryId, Index, NodeId, RoleKind, Term};
+use quorate_raft::{EntryId, Index, NodeId, ReadReady, RoleKind, Term, Ticket};
 
 use super::machine::Facts;
 use super::memory::{Label, Promise};
@@ -15,6 +15,20 @@ pub(super) struct CommittedHistory {
     pub(super) leaders: Vec<(Term, NodeId)>,
     /// The entry committed at each index, from 1 on, and the term in which it was committed.
     pub(super) committed: Vec<(EntryId, Term)>,
+    /// The reads that have not been served, each with the highest index that was committed when it began.
+    pub(super) reads: Vec<(Ticket, Index)>,
+}
+
+/// H1: a read is served at most once, and sees every entry that was committed before it began.
+pub(super) fn check_read(read: &ReadReady, past: &mut CommittedHistory) -> Result<(), Violation> {
+    let position = past.reads.iter().position(|(ticket, _)| *ticket == read.ticket);
+    let required = position.map(|position| past.reads.remove(position).1);
+    Invariant::Linearizable.require(required.is_some_and(|index| index <= read.index), || {
+        format!(
+            "read {} was served at index {}, but required {required:?}",
+            read.ticket, read.index
+        )
+    })
 }
 
 /// Checks a state that differs from the one before it in node `changed`.

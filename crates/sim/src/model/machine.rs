@@ -10,9 +10,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 use quorate_raft::invariants::{check_state, check_step};
 use quorate_raft::{
-    Config, Configuration, Entry, EntryId, Envelope, Event, GroupId, HardState, Index, Input, Limits,
-    LogReadError, MemberKind, Node, NodeId, Payload, Proposal, ReadLog, RoleKind, Session, Stored, Term,
-    Ticket, Write,
+    Config, Configuration, Consistency, Entry, EntryId, Envelope, Event, GroupId, HardState, Index, Input,
+    Limits, LogReadError, MemberKind, Node, NodeId, Payload, Proposal, ReadLog, ReadReady, RoleKind, Session,
+    Stored, Term, Ticket, Write,
 };
 
 use super::Flaw;
@@ -56,6 +56,8 @@ pub(super) enum NodeEvent {
     Heartbeat,
     /// A client proposes the command with this number.
     Propose(u64),
+    /// A client begins the linearizable read with this number.
+    Read(u8),
     /// The oldest write is durable.
     Persist,
     /// The machine dies and starts again. This many of its unfinished writes have reached the disk.
@@ -67,6 +69,7 @@ pub(super) enum NodeEvent {
 pub(super) struct Effect {
     pub(super) events: Vec<Event>,
     pub(super) sends: Vec<Envelope>,
+    pub(super) reads: Vec<ReadReady>,
 }
 
 /// The properties of a machine that the invariants are about.
@@ -187,6 +190,13 @@ impl Machine {
                 };
                 self.step(Input::Propose(vec![proposal]), &mut effect);
             }
+            NodeEvent::Read(number) => {
+                let read = Input::Read {
+                    tickets: vec![read_ticket(*number)],
+                    consistency: Consistency::Linearizable,
+                };
+                self.step(read, &mut effect);
+            }
             NodeEvent::Persist => self.persist(&mut effect),
             NodeEvent::Crash(kept) => self.crash(*kept, flaw, &mut effect),
         }
@@ -253,6 +263,7 @@ impl Machine {
         while let Some(ready) = self.node.ready() {
             effect.events.extend(ready.events);
             effect.sends.extend(ready.send);
+            effect.reads.extend(ready.reads);
             self.pending.extend(ready.write);
             if let Some(last) = ready.apply.last() {
                 self.node.step(Input::Applied(last.id.index));
@@ -331,6 +342,11 @@ fn start(id: NodeId, nodes: u64, disk: &Disk, life: u64, message_bytes: u64) -> 
     Node::new(config, disk.stored(members)).expect("the disk holds what a node wrote")
 }
 
+/// The ticket of a read. Commands have the tickets below 256.
+pub(super) fn read_ticket(number: u8) -> Ticket {
+    Ticket(256 + u64::from(number))
+}
+
 fn identified(entry: &Entry) -> (EntryId, Digest) {
     (entry.id, crate::safety::digest_of(entry))
 }
@@ -353,6 +369,7 @@ impl fmt::Display for NodeEvent {
             Self::Timeout => write!(f, "reaches its election timeout"),
             Self::Heartbeat => write!(f, "reaches its heartbeat interval"),
             Self::Propose(number) => write!(f, "receives a proposal for command {number}"),
+            Self::Read(number) => write!(f, "receives read {number}"),
             Self::Persist => write!(f, "completes a disk sync"),
             Self::Crash(0) => write!(f, "crashes and restarts, losing all pending writes"),
             Self::Crash(kept) => write!(

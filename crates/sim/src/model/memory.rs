@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quorate_raft::message::{AppendEntriesResponse, Message, Verdict};
-use quorate_raft::{Envelope, Index, NodeId, Term};
+use quorate_raft::{Envelope, Index, NodeId, ReadReady, Term};
 
 use super::Flaw;
 use super::machine::{Effect, Facts, Machine, NodeEvent};
@@ -32,6 +32,7 @@ pub(super) enum Stimulus {
     Timeout,
     Heartbeat,
     Propose(u8),
+    Read(u8),
     Persist,
     Crash(u8),
 }
@@ -41,6 +42,7 @@ pub(super) enum Stimulus {
 pub(super) struct Transition {
     pub(super) next: MachineId,
     pub(super) sends: Vec<MessageId>,
+    pub(super) reads: Vec<ReadReady>,
 }
 
 /// The properties of a message that the search needs.
@@ -133,7 +135,11 @@ impl Memory {
         let next = self.remember(machine);
         let sends = effect.sends.into_iter();
         let sends = sends.map(|envelope| self.remember_message(envelope)).collect();
-        let step = Rc::new(Transition { next, sends });
+        let step = Rc::new(Transition {
+            next,
+            sends,
+            reads: effect.reads,
+        });
         self.steps.insert((id, stimulus), Rc::clone(&step));
         Ok(step)
     }
@@ -156,6 +162,7 @@ impl Memory {
             Stimulus::Timeout => NodeEvent::Timeout,
             Stimulus::Heartbeat => NodeEvent::Heartbeat,
             Stimulus::Propose(number) => NodeEvent::Propose(u64::from(number)),
+            Stimulus::Read(number) => NodeEvent::Read(number),
             Stimulus::Persist => NodeEvent::Persist,
             Stimulus::Crash(kept) => NodeEvent::Crash(usize::from(kept)),
         }

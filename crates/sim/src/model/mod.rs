@@ -10,7 +10,7 @@
 //! nothing is left out, with two exceptions. The first timeout is always the first node's, since all nodes are
 //! alike; and every node draws the shortest timeout.
 //!
-//! Left out: snapshots, reads, leases, and changes of membership.
+//! [`explore_reads`] adds linearizable reads. Left out: snapshots, leases, and changes of membership.
 
 mod laws;
 mod machine;
@@ -145,7 +145,14 @@ pub fn explore(bounds: &Bounds, flaw: Flaw) -> Findings {
 /// Like [`explore`], but from `start`.
 #[must_use]
 pub fn explore_from(start: Start, bounds: &Bounds, flaw: Flaw) -> Findings {
-    space::Space::new(start, *bounds, flaw).explore()
+    space::Space::new(space::Opening::From(start), *bounds, flaw).explore()
+}
+
+/// Explores everything within `bounds`, and up to `reads` linearizable reads at any node and any moment. At the start,
+/// the first node leads term 1, and all nodes have committed its first entry.
+#[must_use]
+pub fn explore_reads(bounds: &Bounds, reads: u8) -> Findings {
+    space::Space::new(space::Opening::Elected { reads }, *bounds, Flaw::None).explore()
 }
 
 impl Bounds {
@@ -215,6 +222,19 @@ impl Bounds {
             ..cut_off
         };
         vec![cut_off, heard_again, crash]
+    }
+
+    /// The bounds and the numbers of reads for [`explore_reads`]: reads beside a write, and reads while the followers
+    /// replace the leader.
+    #[must_use]
+    pub fn of_reads() -> Vec<(Self, u8)> {
+        let election = Self::three_nodes();
+        let write = Self {
+            timeouts: 0,
+            proposals: 1,
+            ..election
+        };
+        vec![(write, 2), (election, 1), (election, 2)]
     }
 
     /// Three nodes, two terms, an entry of each leader's own.

@@ -7,6 +7,27 @@ use quorate_raft::{Envelope, Index, NodeId};
 use super::Flaw;
 use super::machine::{Effect, Machine, NodeEvent};
 
+/// A cluster at rest, whose first node has been elected.
+pub(super) fn elected(nodes: u64) -> Vec<Machine> {
+    let mut machines: Vec<_> = (1..=nodes)
+        .map(|node| Machine::new(NodeId(node), nodes))
+        .collect();
+    let mut events = VecDeque::from([(LEADER, NodeEvent::Timeout)]);
+    while let Some((node, event)) = events.pop_front() {
+        let machine = &mut machines[position_of(node)];
+        let sends = advance(machine, &event);
+        events.extend(
+            sends
+                .into_iter()
+                .map(|envelope| (envelope.to, NodeEvent::Deliver(envelope))),
+        );
+        if machine.facts().pending > 0 {
+            events.push_front((node, NodeEvent::Persist));
+        }
+    }
+    machines
+}
+
 /// The state [`super::Start::LogToFetch`]: the nodes, and the messages under way between the first and the third.
 pub(super) fn log_to_fetch() -> (Vec<Machine>, Vec<Envelope>) {
     replicate_until(&[1, 2], |machines| matched(machines) >= Index(2))
@@ -56,12 +77,17 @@ fn replicate_until(terms: &[u64], is_reached: fn(&[Machine]) -> bool) -> (Vec<Ma
 
 /// Lets something happen to a node. Its messages to [`OTHER`], which is cut off, are lost.
 fn happens(machines: &mut [Machine], node: NodeId, happening: &NodeEvent, sent: &mut VecDeque<Envelope>) {
-    let machine = &mut machines[position_of(node)];
+    let sends = advance(&mut machines[position_of(node)], happening);
+    sent.extend(sends.into_iter().filter(|envelope| envelope.to != OTHER));
+}
+
+/// Lets something happen to a machine, and returns the messages that it sends.
+fn advance(machine: &mut Machine, happening: &NodeEvent) -> Vec<Envelope> {
     let (next, Effect { sends, .. }) = machine
         .after(happening, Flaw::None)
         .unwrap_or_else(|violation| panic!("{}", violation.detail));
     *machine = next;
-    sent.extend(sends.into_iter().filter(|envelope| envelope.to != OTHER));
+    sends
 }
 
 fn matched(machines: &[Machine]) -> Index {

@@ -2,18 +2,28 @@
 
 use std::collections::BTreeSet;
 
-use quorate_raft::{NodeId, RoleKind};
+use quorate_raft::{Index, NodeId, RoleKind};
 
 use super::laws::{self, CommittedHistory};
-use super::machine::Machine;
+use super::machine::{Machine, read_ticket};
 use super::memory::{MachineId, Memory, MessageId, Stimulus};
 use super::{Bounds, Counterexample, Coverage, Findings, Flaw, Order, Start, opening};
 use crate::digest::Digest;
 use crate::invariant::Violation;
 
+/// The first state of a search.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Opening {
+    From(Start),
+    /// The first node leads a cluster at rest, and clients may begin this many reads.
+    Elected {
+        reads: u8,
+    },
+}
+
 /// The states found so far.
 pub(super) struct Space {
-    start: Start,
+    opening: Opening,
     bounds: Bounds,
     memory: Memory,
     seen: BTreeSet<Digest>,
@@ -41,6 +51,7 @@ struct EventBudget {
     timeouts: u8,
     heartbeats: u8,
     proposals: u8,
+    reads: u8,
     crashes: u8,
     repeats: u8,
     losses: u8,
@@ -55,9 +66,9 @@ struct Origin {
 }
 
 impl Space {
-    pub(super) fn new(start: Start, bounds: Bounds, flaw: Flaw) -> Self {
+    pub(super) fn new(opening: Opening, bounds: Bounds, flaw: Flaw) -> Self {
         Self {
-            start,
+            opening,
             bounds,
             memory: Memory::new(flaw),
             seen: BTreeSet::new(),
@@ -93,14 +104,23 @@ impl Space {
 
     fn first(&mut self) -> State {
         let nodes = self.bounds.nodes;
-        let (machines, sent) = match self.start {
-            Start::Nothing => {
+        let (machines, sent) = match self.opening {
+            Opening::Elected { .. } => (opening::elected(nodes), Vec::new()),
+            Opening::From(Start::Nothing) => {
                 let machines = (1..=nodes).map(|node| Machine::new(NodeId(node), nodes));
                 (machines.collect(), Vec::new())
             }
-            Start::LogToFetch => opening::log_to_fetch(),
-            Start::AnswerWaits => opening::answer_waits(),
+            Opening::From(Start::LogToFetch) => opening::log_to_fetch(),
+            Opening::From(Start::AnswerWaits) => opening::answer_waits(),
         };
+        let mut past = CommittedHistory::default();
+        let mut reads = 0;
+        if let Opening::Elected { reads: most } = self.opening {
+            let facts: Vec<_> = machines.iter().map(Machine::facts).collect();
+            laws::check(&Vec::from_iter(&facts), 0, &mut past)
+                .unwrap_or_else(|violation| panic!("{}", violation.detail));
+            reads = most;
+        }
         let machines = machines.into_iter().map(|machine| self.memory.remember(machine));
         let machines = machines.collect();
         let mut sent: Vec<MessageId> = sent
@@ -116,11 +136,12 @@ impl Space {
                 timeouts: self.bounds.timeouts,
                 heartbeats: self.bounds.heartbeats,
                 proposals: self.bounds.proposals,
+                reads,
                 crashes: self.bounds.crashes,
                 repeats: self.bounds.repeats,
                 losses: self.bounds.losses,
             },
-            past: CommittedHistory::default(),
+            past,
         }
     }
 
@@ -164,7 +185,7 @@ impl Space {
             }
         }
         // All nodes are alike until the first timeout, so it is enough to let the first node have it.
-        let is_first = self.start == Start::Nothing && left.timeouts == self.bounds.timeouts;
+        let is_first = self.opening == Opening::From(Start::Nothing) && left.timeouts == self.bounds.timeouts;
         let may_campaign = !leads && facts.term.0 < self.bounds.terms && (node == 0 || !is_first);
         if left.timeouts > 0 && may_campaign {
             stimuli.push(Stimulus::Timeout);
@@ -174,6 +195,9 @@ impl Space {
         }
         if left.proposals > 0 && leads {
             stimuli.push(Stimulus::Propose(self.bounds.proposals - left.proposals + 1));
+        }
+        if left.reads > 0 {
+            stimuli.push(Stimulus::Read(left.reads));
         }
         if facts.pending > 0 {
             stimuli.push(Stimulus::Persist);
@@ -218,6 +242,13 @@ impl Space {
         }
         let step = self.memory.step(before, stimulus)?;
         next.machines[node] = step.next;
+        if let Stimulus::Read(number) = stimulus {
+            let committed = Index(next.past.committed.len() as u64);
+            next.past.reads.push((read_ticket(number), committed));
+        }
+        for read in &step.reads {
+            laws::check_read(read, &mut next.past)?;
+        }
         let in_order = self.bounds.order == Order::Streams;
         // In any order one copy of a message is enough: it may arrive at any time, or never.
         let is_news = |id: &&MessageId| in_order || next.sent.binary_search(id).is_err();
@@ -313,11 +344,12 @@ impl State {
             timeouts,
             heartbeats,
             proposals,
+            reads,
             crashes,
             repeats,
             losses,
         } = self.left;
-        let left = [timeouts, heartbeats, proposals, crashes, repeats, losses];
+        let left = [timeouts, heartbeats, proposals, reads, crashes, repeats, losses];
         let mut digest = Digest::EMPTY.bytes(&left).number(self.sent.len() as u64);
         for id in &self.machines {
             digest = digest.number(u64::from(id.0));
@@ -327,6 +359,9 @@ impl State {
         }
         for (term, node) in &self.past.leaders {
             digest = digest.number(term.0).number(node.0);
+        }
+        for (ticket, index) in &self.past.reads {
+            digest = digest.number(ticket.0).number(index.0);
         }
         for (id, by) in &self.past.committed {
             digest = digest.number(id.index.0).number(id.term.0).number(by.0);
@@ -342,6 +377,7 @@ impl EventBudget {
             Stimulus::Timeout => self.timeouts -= 1,
             Stimulus::Heartbeat => self.heartbeats -= 1,
             Stimulus::Propose(_) => self.proposals -= 1,
+            Stimulus::Read(_) => self.reads -= 1,
             Stimulus::Crash(_) => self.crashes -= 1,
             Stimulus::Repeat(_) => self.repeats -= 1,
             Stimulus::Lose(_) => self.losses -= 1,

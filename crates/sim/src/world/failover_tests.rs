@@ -73,6 +73,19 @@ fn learning_shortens_the_failover_between_distant_members_too() {
 }
 
 #[test]
+fn distant_members_replace_a_leader_without_a_split_vote() {
+    for seed in 0..if IS_LONG { 200 } else { 6 } {
+        let timeouts = [Timeouts::Learned, Timeouts::Set][usize::from(seed % 2 == 1)];
+        let mut world = World::quiet(seed, timeouts, |profile| profile.network.latency = millis(150));
+        let old = world.cluster.leader().expect("the cluster is at rest");
+        world.pause(old.id, Duration::from_secs(60));
+        world.run_for(Duration::from_secs(3));
+        assert!(world.has_committed_after(old.term), "seed {seed}");
+        assert_eq!(world.term(), old.term.next(), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_pause_that_was_taken_for_a_failure_is_waited_for_the_next_time() {
     let mut world = World::quiet(1, Timeouts::Learned, |_| {});
     let first = world.term();
