@@ -38,6 +38,7 @@ class Cluster:
         self.members = range(size)
         self.ports = [{use: free_port() for use in ("client", "peer", "election")} for _ in self.members]
         self.directory = Path(tempfile.mkdtemp(prefix=f"{system.name}-", dir=parent))
+        self.logs = self.directory
         self.tls = Certificates(self.directory, HOST) if system.has_tls else None
         self.processes = {}
         # The figures of writing the keys for lists, once they are there.
@@ -59,7 +60,7 @@ class Cluster:
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def start(self, member):
-        with open(self.directory / f"{member}.log", "a") as log:
+        with open(self.logs / f"{member}.log", "a") as log:
             self.processes[member] = spawn(self.command(member), stdout=log, stderr=log)
 
     def kill(self, member):
@@ -74,7 +75,7 @@ class Cluster:
     def check_running(self):
         for member, process in self.processes.items():
             if process.poll() is not None:
-                log = (self.directory / f"{member}.log").read_text(errors="replace")
+                log = (self.logs / f"{member}.log").read_text(errors="replace")
                 raise Failure(f"member {member} ended with status {process.returncode}: {log[-400:]}")
 
     def wait_until_ready(self):
@@ -104,6 +105,9 @@ class Cluster:
         members = sorted(self.processes, key=lambda member: member != leader)
         return ",".join(self.address(member) for member in members)
 
+    def data_directory(self, member):
+        return self.directory / str(member)
+
     def address(self, member, use="client"):
         return f"{HOST}:{self.ports[member][use]}"
 
@@ -118,7 +122,7 @@ class EtcdCluster(Cluster):
         return [
             *self.system.server,
             f"--name=m{member}",
-            f"--data-dir={self.directory / str(member)}",
+            f"--data-dir={self.data_directory(member)}",
             f"--listen-client-urls={client}",
             f"--advertise-client-urls={client}",
             f"--listen-peer-urls={peer}",
@@ -180,7 +184,7 @@ class EtcdCluster(Cluster):
 
 class ZooKeeperCluster(Cluster):
     def command(self, member):
-        data = self.directory / str(member)
+        data = self.data_directory(member)
         data.mkdir(exist_ok=True)
         (data / "myid").write_text(str(member + 1))
         settings = {
@@ -201,7 +205,7 @@ class ZooKeeperCluster(Cluster):
             settings[f"server.{other + 1}"] = f"{self.address(other, 'peer')}:{self.ports[other]['election']}"
         (data / "zoo.cfg").write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
         # The log of an earlier life may name a snapshot too.
-        (self.directory / f"{member}.log").write_text("")
+        (self.logs / f"{member}.log").write_text("")
         return [*self.system.server, data / "zoo.cfg"]
 
     def status(self, member):
@@ -219,7 +223,7 @@ class ZooKeeperCluster(Cluster):
         return self.serves(member)
 
     def got_snapshot(self, member):
-        return "Getting a snapshot from leader" in (self.directory / f"{member}.log").read_text()
+        return "Getting a snapshot from leader" in (self.logs / f"{member}.log").read_text()
 
 
 class EmptyServer(Cluster):

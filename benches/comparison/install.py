@@ -1,5 +1,7 @@
 """Builds our programs, and installs the others below target/compare/tools. Nothing needs root."""
 
+import contextlib
+import fcntl
 import re
 import shutil
 import sys
@@ -28,6 +30,15 @@ ZOOKEEPER_JARS = {
     "libcommons-io-java": ["commons-io"],
     "libnetty-java": ["netty-handler", "netty-common", "netty-buffer", "netty-transport"],
 }
+
+
+@contextlib.contextmanager
+def lock():
+    """Keeps concurrent runs from installing the same tool at the same time."""
+    TOOLS.mkdir(parents=True, exist_ok=True)
+    with open(TOOLS / "lock", "w") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        yield
 
 
 def ours(name, options):

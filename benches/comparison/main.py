@@ -5,10 +5,13 @@ import signal
 import sys
 import time
 
+from hardware.isolation import check_prerequisites
+
 from . import growth, install, libraries, servers, systems, tables
 from .options import parse
 from .process import ROOT, Failure, describe_machine, run, say
 from .results import Results
+from .simulated import runner
 
 
 def main():
@@ -33,9 +36,12 @@ def main():
 def measure(options, results):
     if sys.platform != "linux":
         raise Failure("it reads Linux's counters: use `quorate bench` on other systems")
+    if "simulated" in options.parts and not options.install_only:
+        check_prerequisites()
     options.out.mkdir(parents=True, exist_ok=True)
     options.data_dir.mkdir(parents=True, exist_ok=True)
-    ready, programs = prepare(options, results)
+    with install.lock():
+        ready, programs = prepare(options, results)
     if options.install_only:
         return
     results.runs.append(
@@ -52,6 +58,8 @@ def measure(options, results):
         libraries.compare(programs, options, results)
         if "growth" in options.parts:
             growth.compare([ready[name] for name in options.growth_systems if name in ready], options, results)
+        if "simulated" in options.parts:
+            runner.compare([ready[name] for name in options.systems if name in ready], options, results)
     except KeyboardInterrupt:
         say("interrupted: the report has the steps that were finished")
         results.failures += 1
@@ -59,7 +67,7 @@ def measure(options, results):
 
 def prepare(options, results):
     """Returns the systems and the libraries' programs that are ready, by their names."""
-    wanted = {"servers": options.systems, "growth": options.growth_systems}
+    wanted = {"servers": options.systems, "growth": options.growth_systems, "simulated": options.systems}
     ready, programs = {}, {}
     for name in dict.fromkeys(name for part in options.parts for name in wanted.get(part, [])):
         options.quorate = options.quorate or install.ours("quorate", options)
@@ -70,6 +78,8 @@ def prepare(options, results):
         for name, program in libraries.PROGRAMS.items():
             with results.step("install", name, "install"):
                 programs[name] = install.ours(program, options)
+    if "simulated" in options.parts:
+        install.pypi(runner.GRPC_PACKAGE)
     if not options.no_plots:
         with results.step("install", "matplotlib", "install"):
             install.pypi("matplotlib")

@@ -1,12 +1,14 @@
 """The command line."""
 
 import argparse
+import os
 import shutil
 import time
 from pathlib import Path
 
 from .growth import AXES
 from .process import TARGET
+from .simulated.catalog import SCENARIOS
 from .systems import NAMES
 from .workloads import HEADLINE, WORKLOADS
 
@@ -27,12 +29,19 @@ def parse():
     if options.headline:
         systems = ["quorate", "etcd"]
         parser.set_defaults(parts=["servers"], workloads=list(HEADLINE), no_plots=True)
+    if options.scenarios:
+        systems = [name for name in systems if name in ("quorate", "baseline", "etcd")]
+        parser.set_defaults(parts=["simulated"], rounds=1)
     parser.set_defaults(systems=systems)
     options = parser.parse_args()
     if "baseline" in options.systems + options.growth_systems and not options.baseline:
         parser.error("the system baseline needs its program: give --baseline")
     if options.tls and {"zookeeper", "empty"} & set(options.systems):
         parser.error("--tls is for Quorate and etcd only: add --headline, or name them in --systems")
+    if options.scenarios and (options.tls or options.headline or options.parts != ["simulated"]):
+        parser.error("--simulated cannot be combined with --tls, --headline or --parts")
+    if options.scenarios and {"zookeeper", "empty"} & set(options.systems):
+        parser.error("--simulated supports only Quorate and etcd: remove the other systems from --systems")
     return options
 
 
@@ -59,6 +68,15 @@ def define():
         help="ZooKeeper's warm-up (default: %(default)s)",
     )
     add("--headline", action="store_true", help="measure and print only the first table of docs/6-reference/performance.md")
+    add(
+        "--simulated",
+        dest="scenarios",
+        nargs="?",
+        const=SCENARIOS,
+        type=some_of(SCENARIOS),
+        metavar="LIST",
+        help=f"run one round on simulated disks and networks, as root: some of {', '.join(SCENARIOS)} (default: all)",
+    )
     add("--tls", action="store_true", help="use mutual TLS for clients and between members; needs OpenSSL 3")
     add("--quick", action="store_true", help="a smoke run of Quorate and the installed etcd, without plots")
     add("--quorate", type=program, metavar="BINARY", help="measure this Quorate instead of building one")
@@ -75,7 +93,7 @@ def define():
         metavar="DIR",
         help="a place on the disk to measure",
     )
-    out = TARGET / "compare" / time.strftime("%Y%m%d-%H%M%S")
+    out = TARGET / "compare" / f"{time.strftime('%Y%m%d-%H%M%S')}-{os.getpid()}"
     add(
         "--out",
         type=directory,

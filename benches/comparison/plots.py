@@ -11,6 +11,8 @@ from matplotlib.figure import Figure
 
 from .growth import AXES
 from .results import METRICS, Metric, Results, show
+from .simulated.catalog import CONDITION_TITLES
+from .simulated.report import REQUESTS
 from .systems import NAMES
 from .workloads import WORKLOADS
 
@@ -24,6 +26,7 @@ def draw(directory):
     matplotlib.rcParams.update(STYLE)
     figures = {name: servers(results, name) for name in METRICS} | {"cores": cores(results)}
     figures |= {f"growth-{name}": growth(results, name) for name in AXES}
+    figures["simulated"] = simulated(results)
     for name, figure in figures.items():
         if figure:
             figure.savefig(directory / f"{name}.svg")
@@ -54,6 +57,43 @@ def cores(results):
         for count in first.get("quorate", {})
     }
     return bar_panels("millions of commits/s in one thread (more is better)", panels)
+
+
+def simulated(results):
+    """One panel for each condition, at the width of a page of the manual."""
+    names = [name for name in CONDITION_TITLES if any(results.figures(system, name) for system in results.systems())]
+    if not names:
+        return None
+    # The legend takes the cell after the last panel.
+    rows = len(names) // 2 + 1
+    figure = Figure(figsize=(8.5, 0.4 + rows * (0.7 + 0.65 * len(results.systems()))), layout="constrained")
+    figure.suptitle("Median latency in ms on simulated hardware (lower is better)", fontsize=12)
+    bars = {}
+    for index, name in enumerate(names, 1):
+        bars |= condition_panel(figure.add_subplot(rows, 2, index), results, name)
+    legend = figure.add_subplot(rows, 2, len(names) + 1)
+    legend.axis("off")
+    note = "Three members, 30 puts/s and 30 reads/s.\nEach panel has its own scale."
+    legend.legend(bars.values(), bars.keys(), title=note, loc="center left", alignment="left", frameon=False)
+    return figure
+
+
+def condition_panel(axes, results, name):
+    """Returns the bars of each system by its label."""
+    systems = [system for system in results.systems() if results.figures(system, name)]
+    height = 0.8 / len(systems)
+    bars = {}
+    for index, system in enumerate(systems):
+        values = [results.median(system, name, Metric("", (f"{request}_ms",))) for request in REQUESTS]
+        positions = [row - 0.4 + index * height for row in range(len(REQUESTS))]
+        label = results.labels[system]
+        bars[label] = axes.barh(positions, values, height, align="edge", color=COLORS[system])
+        axes.bar_label(bars[label], list(map(show, values)), padding=3, fontsize=8)
+    axes.set_yticks(range(len(REQUESTS)), REQUESTS.values())
+    axes.set(xticks=[], xmargin=0.15, ylim=(len(REQUESTS) - 0.3, -0.5))
+    axes.set_title(CONDITION_TITLES[name], loc="left", fontsize=9, fontweight="bold")
+    axes.spines["bottom"].set_visible(False)
+    return bars
 
 
 def bar_panels(title, panels):

@@ -58,10 +58,10 @@ class Results:
                 raise Failure(f"{self.path} holds no results ({error}): give another directory") from error
 
     @contextlib.contextmanager
-    def step(self, part, system, name, number=0):
+    def step(self, part, system, name, number=0, began=None):
         """Yields a dictionary for the figures. An error is recorded, and the run goes on after the block."""
         key = {"part": part, "system": system, "name": name, "number": number}
-        figures, began = {}, time.monotonic()
+        figures, began = {}, began or time.monotonic()
         try:
             yield figures
             outcome = {"figures": figures}
@@ -73,7 +73,7 @@ class Results:
         self.records = [record for record in self.records if not key.items() <= record.items()]
         self.records.append(key | outcome)
         self.save()
-        say(f"{part:<9} {system:<11} {name:<12} {number:>8} {time.monotonic() - began:5.1f} s  {note}")
+        say(f"{part:<9} {system:<11} {name:<13} {number:>8} {time.monotonic() - began:5.1f} s  {note}")
 
     def save(self):
         partial = self.path.with_suffix(".partial")

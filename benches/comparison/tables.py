@@ -3,6 +3,7 @@
 from . import limits
 from .growth import AXES
 from .results import METRICS, Metric, show
+from .simulated import report
 from .workloads import HEADLINE, LISTS, WORKLOADS
 
 SMALL_READS = [
@@ -52,11 +53,22 @@ def summary(results):
     text += table("Machine baselines", ["Operation", "Latency (µs)"], rows)
     rows = [["1,024", spread(results, "quorate", "durable", METRICS["throughput"])]]
     text += table("Library throughput with logs on disk", ["Callers", "Commits/s"], rows)
+    text += simulated(results, report.SUMMARY)
     return text + cores(results) + table("Failures", ["Step", "Error"], failures(results))
 
 
 def details(results):
-    return "".join([*(workload(results, name) for name in WORKLOADS), *(growth(results, name) for name in AXES)])
+    text = "".join([*(workload(results, name) for name in WORKLOADS), *(growth(results, name) for name in AXES)])
+    return text + simulated(results, report.DETAILS)
+
+
+def simulated(results, sections):
+    systems = results.systems()
+    text = ""
+    for title, rows in sections.items():
+        cells = [[row.title, *(spread(results, system, row.scenario, row) for system in systems)] for row in rows]
+        text += table(title, ["Measurement", *map(results.labels.get, systems)], cells)
+    return text
 
 
 def overview(results, title, metric, names):

@@ -6,15 +6,15 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 
+from hardware.conditions import Condition
+from hardware.disk import Disk, mounted_disk
+from hardware.network import create_hosts, ip, simulated_network
 from launcher import Cluster, Node
 
 OUTAGE_SECONDS = 5
-
-
-def ip(words: str) -> None:
-    subprocess.run(["ip", *words.split()], check=True)
 
 
 class Site(Cluster):
@@ -22,32 +22,48 @@ class Site(Cluster):
 
     def __init__(self, programs: list[list[str]], folder: Path, *, ipv6: bool) -> None:
         """`programs` are commands. Each start of a member takes the next one."""
-        ip("link set lo up")
+        self.hosts = {host.name: host for host in create_hosts(ipv6=ipv6)}
         super().__init__(Path(programs[0][-1]), folder)
         self.backup = folder / "backup"
         self.backup.mkdir()
         self.programs = {}
-        # These ranges are reserved for documentation.
-        prefix, suffix = ("2001:db8::", "/64 nodad") if ipv6 else ("192.0.2.", "/24")
-        ip("link add switch up type bridge")
-        ip(f"address add dev switch {prefix}99{suffix}")
-        for number, name in enumerate(["n1", "n2", "n3"], start=1):
+        self.hardware = ExitStack()
+        self.disks: dict[Node, Disk] = {}
+        for number, (name, host) in enumerate(self.hosts.items(), start=1):
             node = self.add(name)
-            node.host = f"[{prefix}{number}]" if ipv6 else f"{prefix}{number}"
+            node.host = f"[{host.address}]" if ipv6 else host.address
             node.flags = ["--backup-url", self.backup.as_uri(), "--backup-retention", "10m", "--memory-limit", "1GiB"]
             self.programs[name] = itertools.islice(itertools.cycle(programs), number - 1, None)
-            ip(f"netns add {name}")
-            ip(f"link add {name} up master switch type veth peer name eth0 netns {name}")
-            ip(f"-n {name} address add dev eth0 {prefix}{number}{suffix}")
-            ip(f"-n {name} link set eth0 up")
-            ip(f"-n {name} link set lo up")
-            if ipv6:
-                ip(f"-n {name} -4 address flush lo")
         self.write_file(self.nodes)
+
+    def close(self) -> None:
+        super().close()
+        self.hardware.close()
+
+    def simulate(self, condition: Condition) -> None:
+        """Moves the members to simulated links and disks. They must not have been started."""
+        network = self.hardware.enter_context(simulated_network(list(self.hosts.values())))
+        for node in self.nodes:
+            node.folder = self.folder / node.name
+            self.disks[node] = self.hardware.enter_context(mounted_disk(node.folder, has_journal=condition.has_journal))
+            node.data.mkdir()
+        condition.apply(network, list(self.disks.values()))
+        # The intended leader and a slow follower must be eligible for crashes, so neither is listed first.
+        self.write_file(reversed(self.nodes))
+
+    def restore_intended_leader(self) -> None:
+        intended = self.nodes[0]
+
+        def transfer() -> bool:
+            if (leader := self.leader()) is not intended:
+                leader.call("maintenance/transfer-leadership", {"targetID": intended.status()["header"]["member_id"]})
+            return True
+
+        self.wait(f"a leadership transfer to {intended.name}", transfer)
 
     def start(self, node: Node) -> None:
         *emulator, program = next(self.programs[node.name])
-        self.binary, node.wrapper = Path(program), ["nsenter", f"--net=/run/netns/{node.name}", *emulator]
+        self.binary, node.wrapper = Path(program), [*self.hosts[node.name].wrapper(), *emulator]
         super().start(node)
 
     def victim(self) -> Node:
@@ -129,6 +145,19 @@ def the_backup_is_read_only(site: Site) -> None:
         subprocess.run(["umount", "--lazy", site.backup], check=True)
 
 
+def the_disk_of_the_leader_stalls(site: Site) -> None:
+    site.disks[site.leader()].stall(OUTAGE_SECONDS)
+    site.pause(OUTAGE_SECONDS)
+
+
+def all_disks_stall(site: Site) -> None:
+    for disk in site.disks.values():
+        disk.stall(OUTAGE_SECONDS)
+    site.pause(OUTAGE_SECONDS)
+
+
+# These require simulated disks.
+DISK_ACCIDENTS: list[Callable[[Site], None]] = [the_disk_of_the_leader_stalls, all_disks_stall]
 ACCIDENTS: list[Callable[[Site], None]] = [
     a_member_is_killed,
     a_majority_is_killed,

@@ -5,6 +5,7 @@ import random
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
@@ -24,15 +25,17 @@ OPTIONS = [("grpc.max_receive_message_length", -1), ("grpc.max_reconnect_backoff
 
 
 class Load:
-    def __init__(self, cluster: Cluster, history: History, pause: float) -> None:
+    def __init__(self, cluster: Cluster, history: History, pause: float, follower_readers: int) -> None:
         self.cluster, self.history = cluster, history
         self.channels = [grpc.insecure_channel(f"{node.host}:{CLIENT_PORT}", OPTIONS) for node in cluster.listed]
         self.stubs = [rpc.KVStub(channel) for channel in self.channels]
         self.numbers = itertools.count(1)
         # The revisions up to which the watch has seen every one, now and at the last compaction.
         self.watched = self.watched_before = 1
+        # The member that answered each read of `read_at_follower`.
+        self.follower_reads: list[int] = []
         self.stopped = threading.Event()
-        jobs = [(self.update, pause)] * CLIENTS
+        jobs = [(self.update, pause)] * CLIENTS + [(self.read_at_follower, 0.05)] * follower_readers
         jobs += [(self.watch, 0.1), (self.list_objects, 10), (self.add_event, 0.5), (self.compact, KEPT_SECONDS)]
         self.threads = [threading.Thread(target=self.repeat, args=job) for job in jobs]
         for thread in self.threads:
@@ -63,6 +66,13 @@ class Load:
         self.history.of_key[key].append(Operation(begun, ended, found, found))
         return pairs
 
+    def read_at_follower(self, member: int) -> None:
+        """Reads a contended key. Unlike `update`, this continues while writes are blocked."""
+        status = rpc.MaintenanceStub(self.channels[member]).Status(rpc.StatusRequest(), TIMEOUT)
+        if status.leader != status.header.member_id:
+            self.read(member, hot_prefix(time.monotonic()) + b"%d" % random.randrange(HOT_KEYS))
+            self.follower_reads.append(member)
+
     def update(self, member: int) -> None:
         """Reads a key at one member. Writes or deletes it at any member, unless it has changed since."""
         index = random.randrange(len(SIZES))
@@ -88,12 +98,17 @@ class Load:
 
     def read_all_objects(self) -> None:
         """Shows the checker whether the last write to each has lasted."""
-        for index in range(len(SIZES)):
+
+        def read_object(index: int) -> None:
             while True:
                 self.cluster.check()
                 with suppress(grpc.RpcError):
                     self.read(index % len(self.stubs), b"objects/%d" % index)
                     break
+
+        # Each read takes a round trip between members, which is slow across regions.
+        with ThreadPoolExecutor(4 * CLIENTS) as pool:
+            list(pool.map(read_object, range(len(SIZES))))
 
     def list_objects(self, member: int) -> None:
         request = rpc.RangeRequest(key=b"objects/", range_end=b"objects0", limit=500)

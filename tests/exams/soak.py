@@ -22,14 +22,18 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 sys.path.append(str(Path(__file__).resolve().parent.parent / "cluster"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "benches"))
 
-from accidents import ACCIDENTS, Site
+from accidents import ACCIDENTS, DISK_ACCIDENTS, Site
 from checker import History
 from controllers import Load
+from hardware.conditions import CONDITIONS
+from hardware.isolation import UNSHARE, check_prerequisites
 from launcher import Failure, Node, encode, interrupted
 
 WARM_UP_MINUTES = 15
 MOST_GROWTH = 1.15
+FOLLOWER_READERS = 4
 
 Sample = dict[str, float]
 
@@ -39,8 +43,6 @@ def main() -> int:
     if "--inside" not in sys.argv:
         return run_in_namespaces()
     signal.signal(signal.SIGINT, lambda *_: interrupted.set())
-    Path("/run/netns").mkdir(exist_ok=True)
-    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/run/netns"], check=True)
     folder = options.inside / "files"
     folder.mkdir()
     if options.file_system:
@@ -49,6 +51,8 @@ def main() -> int:
             subprocess.run([*words, image], check=True)
     programs, passed = [[str(options.quorate.resolve())], *options.other], 0
     with closing(Site(programs, folder, ipv6=options.ipv6)) as site:
+        if options.condition:
+            site.simulate(CONDITIONS[options.condition])
         try:
             for result in examine(site, options):
                 print(f"ok     {result}", flush=True)
@@ -70,26 +74,39 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--other", type=shlex.split, action="append", default=[], metavar="COMMAND", help="a build to alternate with"
     )
+    parser.add_argument("--condition", choices=CONDITIONS, help="simulate these disks and links (see benches/README.md)")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
-    return parser.parse_args()
+    options = parser.parse_args()
+    if options.condition:
+        if options.ipv6 or options.file_system:
+            parser.error("--condition uses IPv4 and ext4, so it cannot be combined with --ipv6 or --file-system")
+        try:
+            check_prerequisites()
+        except OSError as error:
+            parser.error(str(error))
+    return options
 
 
 def run_in_namespaces() -> int:
     """The kernel ends all processes, mounts and networks of the run with its first process."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
     with tempfile.TemporaryDirectory(prefix="quorate-soak-") as folder:
-        return subprocess.run([*unshare, sys.executable, *sys.argv, "--inside", folder], check=False).returncode
+        return subprocess.run([*UNSHARE, sys.executable, *sys.argv, "--inside", folder], check=False).returncode
 
 
 def examine(site: Site, options: argparse.Namespace) -> Iterator[str]:
     history, samples = History(options.checker.resolve()), []
     site.start_all()
     site.settle()
-    accidents = itertools.chain.from_iterable(random.sample(ACCIDENTS, len(ACCIDENTS)) for _ in itertools.count())
-    with closing(Load(site, history, pause=0.08 if options.minutes else 0.002)) as load:
-        for accident in itertools.islice(accidents, options.minutes or len(ACCIDENTS)):
+    kinds = ACCIDENTS + DISK_ACCIDENTS if options.condition else ACCIDENTS
+    accidents = itertools.chain.from_iterable(random.sample(kinds, len(kinds)) for _ in itertools.count())
+    readers = FOLLOWER_READERS if options.condition else 0
+    with closing(Load(site, history, pause=0.08 if options.minutes else 0.002, follower_readers=readers)) as load:
+        for accident in itertools.islice(accidents, options.minutes or len(kinds)):
             end = time.monotonic() + (60 if options.minutes else 0)
+            if options.condition:
+                site.restore_intended_leader()
+                site.pause(2)
             print(accident.__name__.replace("_", " "), flush=True)
             accident(site)
             site.settle()
@@ -102,6 +119,10 @@ def examine(site: Site, options: argparse.Namespace) -> Iterator[str]:
         load.progress()
     load.read_all_objects()
     yield f"a watch has seen each of {load.watched} revisions once, through {len(samples)} accidents and a kill of all"
+    if readers:
+        if not load.follower_reads:
+            raise Failure("no read at a follower has succeeded")
+        yield f"the history includes {len(load.follower_reads)} additional reads at followers"
     yield history.judge()
     yield history.judge_stale_read()
     yield compare_hashes(site, options.quorate.resolve())
