@@ -422,6 +422,12 @@ step_upgrade() {
     check "upgrade from 0.2.1" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[3]}/quorate" "$quorate"
 }
 
+# Reads, failover, lease renewals, health reports and snapshot transfers work beside the previous release.
+step_mixed() {
+    step_build_releases && build_release || return
+    scenarios "mixed-version clusters" 900 tests/mixed -n 2 --old-quorate="$scratch/${releases[-1]}/quorate"
+}
+
 # `cargo install --git` works.
 step_installation() {
     # It builds beside the earlier releases, which have nearly the same dependencies.

@@ -265,6 +265,13 @@ mutants! {
     M208 Append "A new leader assumes that the nodes which voted for it have its whole log.";
     M209 Append "A follower whose clients wait is sent `Commit` for entries that it has not acknowledged.";
     M210 Limping "A leader with a stalled disk hands over without evidence that the other disks work.";
+    M211 Keyspace "The recorded time left of a lease omits its renewal window.";
+    M212 Keyspace "A lease is renewed in memory outside a renewal window.";
+    M213 Keyspace "A renewal window leads to another one without a keep-alive.";
+    M214 Keyspace "A snapshot sender answers in advance beyond the range that the receiver lacks.";
+    M215 Keyspace "A snapshot sender answers a request again after answering it in advance.";
+    M216 Limping "Health reports are sent less often than the health timeout.";
+    M217 Snapshot "A metadata file that is overwritten in place is not synced.";
 }
 
 impl fmt::Display for Mutant {
