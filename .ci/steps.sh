@@ -530,6 +530,17 @@ step_linearizability() {
     soak "linearizability"
 }
 
+# Porcupine accepts histories recorded with faults on simulated slow disks and long-distance links.
+step_slow_hardware() {
+    local condition
+    needs mke2fs:e2fsprogs || return
+    { [ -w /dev/fuse ] && [ -w /dev/net/tun ] && [ -w /dev/loop-control ]; } ||
+        skip "it needs FUSE, TUN and loop devices" || return
+    for condition in cloud slow-disk slow-leader slow-follower regions; do
+        soak "linearizability: $condition" --condition "$condition"
+    done
+}
+
 ## Other systems: docs/1-start/supported-platforms.md
 
 # Members that have no IPv4 address, under load and faults.

@@ -381,6 +381,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             self.since.bytes += entry.weight();
         }
         if is_covered {
+            storing::check_covered(id, self.applied)?;
             if let Payload::Configuration(configuration) = entry.payload {
                 self.configuration = configuration;
             }

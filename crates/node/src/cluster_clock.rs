@@ -80,7 +80,7 @@ impl ClusterClock {
     }
 }
 
-/// The time in which every member that is connected has sent several reports.
+/// The time in which every member that is connected has sent a report.
 const TIMEOUT: Duration = crate::health::TICK.saturating_mul(4);
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ pub struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
     /// An empty entry. Every new leader appends a no-op entry in order to commit the entries from earlier
-    /// terms (thesis §3.6.2, §6.4).
+    /// terms (thesis §3.6.2, §6.4). A leader whose disk stalls appends one to test the other members' disks.
     Noop,
     /// A state machine command. The bytes are opaque to Raft.
     Command(Bytes),

@@ -296,3 +296,36 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 pub(super) const ROOM_LEFT: u64 = 256 << 20;
 pub(super) const NO_ROOM: &str =
     "not enough disk space to copy the embedded store; free disk space or enlarge the disk";
+
+/// Checks an entry that is skipped because the state has already applied the entries up to `applied`.
+///
+/// After a crash, a store can be ahead of its log, and the member receives the missing entries again. They differ only
+/// if the other members were rolled back in the meantime. The log cannot reveal that, because it never had them.
+pub(super) fn check_covered(entry: EntryId, applied: EntryId) -> Result<(), ApplyFailure> {
+    if entry == applied || (entry.index < applied.index && entry.term <= applied.term) {
+        return Ok(());
+    }
+    Err(ApplyFailure::Refused(format!(
+        "this member has applied entry {applied}, which conflicts with the cluster's committed entry {entry}; the \
+         other members were probably restored from older copies. Keep a copy of this member's data, then replace \
+         the member"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_raft::Term;
+
+    use super::*;
+
+    #[test]
+    fn only_entries_of_the_applied_history_are_skipped() {
+        let id = |index, term| EntryId::new(Index(index), Term(term));
+        for entry in [id(100, 4), id(101, 5), id(102, 5)] {
+            check_covered(entry, id(102, 5)).unwrap();
+        }
+        for entry in [id(101, 6), id(102, 6), id(102, 4)] {
+            check_covered(entry, id(102, 5)).unwrap_err();
+        }
+    }
+}

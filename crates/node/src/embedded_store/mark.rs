@@ -18,7 +18,7 @@ pub(crate) struct Mark {
     pub(crate) owner: u128,
     /// The last entry applied to the store. It is zero in a new store, and while a snapshot is being installed.
     pub(crate) applied: EntryId,
-    /// An index that the log has durably. It is below `applied` only if the log's disk was slow. The store is refused
+    /// An index that the log has durably. It is below `applied` if a quorum synced those entries first. The store is refused
     /// if the log ends before this index, because that log is outdated.
     pub(crate) logged: Index,
     /// The part of the machine that is in memory.

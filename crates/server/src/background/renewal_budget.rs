@@ -18,7 +18,7 @@ pub(super) struct RenewalBudget {
 impl RenewalBudget {
     /// Begins an attempt and returns its timeout, or returns `None` if the renewal should use the log.
     pub(super) fn begin(&mut self, now: Duration) -> Option<Duration> {
-        if self.full_at > now + BURST * REFILL_RATIO {
+        if self.full_at > now + BURST * REFILL_RATIO || self.commit_latency > MAX_COMMIT_LATENCY {
             return None;
         }
         self.charge(BASE_COST, now);
@@ -40,7 +40,7 @@ impl RenewalBudget {
     }
 
     pub(super) fn record_commit(&mut self, latency: Duration) {
-        self.commit_latency = latency.min(MAX_COMMIT_LATENCY);
+        self.commit_latency = latency;
     }
 
     fn charge(&mut self, delay: Duration, now: Duration) {
@@ -58,8 +58,9 @@ const MAX_REFILL_TIME: Duration = Duration::from_secs(10);
 const BASE_COST: Duration = Duration::from_millis(1);
 /// The time by which one attempt may be slower than a commit.
 const MAX_DELAY: Duration = Duration::from_millis(50);
-/// A slower commit indicates an outage, and says nothing about the next commit.
-const MAX_COMMIT_LATENCY: Duration = Duration::from_millis(250);
+/// While commits are slower than this, renewals use the log. The members are then very distant or an outage has just
+/// ended, and a failed attempt would add too much delay.
+const MAX_COMMIT_LATENCY: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod tests {
@@ -106,6 +107,11 @@ mod tests {
                 "{slowest_member} ms: {in_memory} + {logged}"
             );
         }
+    }
+
+    #[test]
+    fn very_distant_members_use_the_log_without_delay() {
+        assert_eq!(run(900, 900, 100), (0, 100));
     }
 
     #[test]
