@@ -22,6 +22,7 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
     let mut marks = Marks::new();
     for seed in [
         0, 1, 5, 7, 17, 19, 29, 37, 66, 86, 91, 140, 163, 183, 2155, 2389, 15, 4, 149, 121, 649, 4505, 102,
+        873,
     ] {
         marks.add(&run(seed, 0).marks);
     }
@@ -44,7 +45,7 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
 #[test]
 fn recovery_seeds_keep_all_rules_and_reach_all_rare_paths() {
     let mut marks = Marks::new();
-    for seed in [63, 84, 86, 248, 259, 343, 410, 502, 791] {
+    for seed in [19, 38, 55, 63, 84, 86, 248, 259, 343, 410, 502, 791] {
         marks.add(&run_in("recovery", seed, 0).marks);
     }
     let (reached, missing): (Vec<_>, Vec<_>) = marks.of_recovery().partition(|(_, count)| *count > 0);
