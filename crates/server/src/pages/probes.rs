@@ -294,9 +294,8 @@ impl Check {
                 read.transpose().map(drop).map_err(CheckError::Read)
             }
             Check::LinearizableRead => check_progress(node).await.map_err(CheckError::Read),
-            Check::NonLearner if node.is_standby() => Ok(()),
-            Check::NonLearner if node.is_learner() || node.is_joining() => Err(CheckError::Learner),
-            Check::NonLearner => Ok(()),
+            Check::NonLearner if node.is_standby() || node.is_established_voter() => Ok(()),
+            Check::NonLearner => Err(CheckError::Learner),
         }
     }
 }
