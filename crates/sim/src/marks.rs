@@ -134,8 +134,6 @@ named_enum! {
         PermissionDenied,
         /// A lease of keys expired.
         KeyLeaseExpired,
-        /// All members renewed a lease of keys without a log entry.
-        KeyLeaseRenewedInMemory,
         /// A reader was used after its revision had been compacted.
         ReaderOutlivedCompaction,
         /// A watcher got events.

@@ -7,8 +7,9 @@ use quorate_hunt::{hunt, hunt_in_machine, hunt_in_model};
 use quorate_mutants::{Area, Mutant};
 
 fn check_caught(mutant: Mutant) {
-    // A limping run has few faults, so it takes more of them to meet a certain one.
-    let seeds = MOST_SEEDS * if mutant.area() == Area::Limping { 3 } else { 1 };
+    // Limping and healing runs have few faults of each kind, so it takes more of them to meet a certain one.
+    let has_few_faults = matches!(mutant.area(), Area::Limping | Area::Healing);
+    let seeds = MOST_SEEDS * if has_few_faults { 3 } else { 1 };
     let hunt = hunt(mutant, 1..seeds + 1);
     assert!(hunt.unsound.is_empty(), "without any bug: {:?}", hunt.unsound);
     assert!(
@@ -82,6 +83,10 @@ sample! {
     mixed_directories_are_found M172;
     restarted_replacements_are_found M177;
     expiry_of_young_copies_is_found M156;
+    assumed_logs_of_voters_are_found M208;
+    needless_handovers_are_found M210;
+    renewals_outside_a_window_are_found M212;
+    repeated_snapshot_answers_are_found M215;
 }
 
 fn check_found_in_model(mutant: Mutant) {

@@ -11,7 +11,6 @@ use quorate_raft::{EntryId, MemberKind, NodeId, Status, Term};
 use super::{Member, Model};
 use crate::invariant::Invariant::KeyLeases;
 use crate::invariant::Violation;
-use crate::marks::{Mark, Marks};
 
 /// The part of their Raft state on which all members must agree.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +70,7 @@ impl KeepAlives {
 
 impl Member {
     /// Answers the keep-alives that wait for this member, and begins new ones.
-    pub(crate) fn renew_in_memory(&mut self, view: &RenewalView, model: &mut Model, marks: &mut Marks) {
+    pub(crate) fn renew_in_memory(&mut self, view: &RenewalView, model: &mut Model) {
         let KeepAlives { attempts, promises } = &mut model.keep_alives;
         attempts.retain(|_, attempt| self.now < attempt.begun + ATTEMPT_TIMEOUT);
         if !self.is_current() {
@@ -110,7 +109,6 @@ impl Member {
                 };
                 promises.insert(id, promise);
                 attempts.remove(&id);
-                marks.reach(Mark::KeyLeaseRenewedInMemory);
             }
         }
     }
