@@ -57,6 +57,8 @@ pub struct LeaseClock {
     checkpoint: SeenCheckpoint,
     /// The most by which checkpoints have run ahead of this clock since the deadlines were corrected.
     max_lag: Duration,
+    /// The lease time before which this member may have applied commands long after the other members.
+    lagged_until: Duration,
     windows: Windows,
 }
 
@@ -86,6 +88,8 @@ struct Timer {
     has_window: bool,
     /// True if the deadline comes from the recorded time, and not from a renewal that this process has seen.
     is_from_record: bool,
+    /// The lease time at which this member saw the last grant or keep-alive, or found the lease in a snapshot.
+    renewed_at: Duration,
     /// The moment at which the lease expires, in lease time.
     deadline: Duration,
     /// The moment at which to report the lease, in lease time: its deadline at first, later after each report.
@@ -139,11 +143,12 @@ impl LeaseClock {
             let left = lease.left.map_or(ttl, |left| left.min(ttl));
             let timer = Timer {
                 is_from_record: true,
-                ..self.new_timer(time.saturating_add(left), lease.ttl_secs, lease.epoch)
+                ..self.new_timer(time, time.saturating_add(left), lease.ttl_secs, lease.epoch)
             };
             self.insert(lease.id, timer);
         }
         self.max_lag = Duration::ZERO;
+        self.lagged_until = time + MAX_LAG;
         self.checkpoint = SeenCheckpoint {
             index: keyspace.leases.last_checkpoint(),
             seen: time,
@@ -182,6 +187,10 @@ impl LeaseClock {
         let reported = before.lag.saturating_add(sum.saturating_sub(before.sum));
         let lag = reported.saturating_sub(seen.saturating_sub(before.seen));
         self.max_lag = self.max_lag.max(lag);
+        if lag > MAX_LAG {
+            // The margin covers the commands that directly follow the last late checkpoint.
+            self.lagged_until = seen + MAX_LAG;
+        }
         self.time.extend(now);
         // Lets leases expire even if commits are so slow that every probe times out.
         self.time.confirm(before.seen);
@@ -331,6 +340,15 @@ impl LeaseClock {
         Some(timer.deadline.saturating_sub(self.time.at(now)))
     }
 
+    /// True if [`Self::remaining`] may exceed the time left on other members, because this member has restarted or
+    /// lagged since the lease was renewed. The recorded time is only an upper bound: it includes the renewal window,
+    /// and omits the time that checkpoints took to commit.
+    #[must_use]
+    pub fn may_overstate(&self, id: LeaseId) -> bool {
+        let timer = self.leases.get(&id);
+        timer.is_some_and(|timer| timer.renewed_at < self.lagged_until)
+    }
+
     /// The number of leases.
     #[must_use]
     pub fn count(&self) -> usize {
@@ -361,17 +379,19 @@ impl LeaseClock {
             self.time.extend_after_idling(now);
         }
         self.remove(id);
-        let deadline = self.time.at(now).saturating_add(time_to_live(ttl_secs));
-        self.insert(id, self.new_timer(deadline, ttl_secs, epoch));
+        let time = self.time.at(now);
+        let deadline = time.saturating_add(time_to_live(ttl_secs));
+        self.insert(id, self.new_timer(time, deadline, ttl_secs, epoch));
     }
 
-    fn new_timer(&self, deadline: Duration, ttl_secs: i64, epoch: LeaseEpoch) -> Timer {
+    fn new_timer(&self, renewed_at: Duration, deadline: Duration, ttl_secs: i64, epoch: LeaseEpoch) -> Timer {
         Timer {
             class: LengthClass(ttl_secs.max(1).ilog2()),
             epoch,
             allowed_at_start: self.allowed_millis,
             has_window: false,
             is_from_record: false,
+            renewed_at,
             deadline,
             due: deadline,
         }

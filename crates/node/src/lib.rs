@@ -101,6 +101,8 @@ pub mod succession;
 pub mod timeouts;
 pub mod transfer;
 pub mod tuning;
+#[doc(hidden)]
+pub mod unanimity;
 
 mod compat;
 mod pending_requests;

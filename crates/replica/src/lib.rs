@@ -198,7 +198,9 @@ pub use {compat::TlsTerms, tls::inquire_securely};
 #[doc(hidden)]
 pub use {
     compat::{SnapshotWay, found},
-    quorate_node::{Driver, DriverInput, Failure, Ports, apply, codec, driver, succession, timeouts, tuning},
+    quorate_node::{
+        Driver, DriverInput, Failure, Ports, apply, codec, driver, succession, timeouts, tuning, unanimity,
+    },
     quorate_raft::{Entry, Payload},
     transport::{InquiryError, Introduced, Recognition, find_previous_contact, inquire, recognize},
 };

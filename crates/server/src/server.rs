@@ -219,6 +219,7 @@ impl Server {
         let pages = Pages::new(&node);
         let recorder = Recorder::new();
         let service = HealthService::from_health_reporter(health.clone());
+        crate::peer_requests::serve(&node, options.dashboard, &recorder);
         let dashboard = Dashboard::new(&node, options.dashboard, &recorder);
         let router = RequestRouter::new(&node, methods, service, pages.clone(), dashboard);
 

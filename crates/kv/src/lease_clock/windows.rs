@@ -79,14 +79,26 @@ impl Keyspace {
 impl LeaseClock {
     /// The entry that the leader proposes instead of `checkpoint`, or `None` if no window is open or needed.
     ///
-    /// `may_open` must be false unless all members have [`crate::Feature::BoundedLeaseTime`]. It must also be false
-    /// while this member replays its log after a restart, because old renewals would then extend abandoned leases.
+    /// Use [`Self::checkpoint_without_new_windows`] unless all members have [`crate::Feature::BoundedLeaseTime`]. Also
+    /// use it while this member replays its log after a restart, because old renewals would extend abandoned leases.
     #[must_use]
-    pub fn window_checkpoint(&self, checkpoint: LeaseCheckpoint, may_open: bool) -> Option<WindowCheckpoint> {
+    pub fn window_checkpoint(&self, checkpoint: LeaseCheckpoint) -> Option<WindowCheckpoint> {
         let requested = self.windows.requested.union(&self.windows.requested_earlier);
-        let ids: Vec<LeaseId> = requested.copied().filter(|_| may_open).collect();
-        let is_needed = !ids.is_empty() || !self.windows.open_for.is_zero();
-        is_needed.then_some(WindowCheckpoint { checkpoint, ids })
+        let ids: Vec<LeaseId> = requested.copied().collect();
+        if ids.is_empty() {
+            return self.checkpoint_without_new_windows(checkpoint);
+        }
+        Some(WindowCheckpoint { checkpoint, ids })
+    }
+
+    /// As [`Self::window_checkpoint`], but ignores the requests for new windows.
+    #[must_use]
+    pub fn checkpoint_without_new_windows(&self, checkpoint: LeaseCheckpoint) -> Option<WindowCheckpoint> {
+        let is_any_open = !self.windows.open_for.is_zero();
+        is_any_open.then_some(WindowCheckpoint {
+            checkpoint,
+            ids: Vec::new(),
+        })
     }
 
     /// Notes the entry that [`Keyspace::apply_window_checkpoint`] has just applied. All earlier events must have been
@@ -125,11 +137,13 @@ impl LeaseClock {
         let ttls: Vec<i64> = ttls.collect::<Option<_>>()?;
 
         for (&id, &ttl_secs) in ids.iter().zip(&ttls) {
-            let deadline = self.time.at(now).saturating_add(time_to_live(ttl_secs));
+            let renewed_at = self.time.at(now);
+            let deadline = renewed_at.saturating_add(time_to_live(ttl_secs));
             let timer = Timer {
                 deadline,
                 due: deadline,
                 is_from_record: false,
+                renewed_at,
                 ..self.leases[&id]
             };
             self.remove(id);
@@ -156,9 +170,13 @@ impl LeaseClock {
             // This member may be replaying its log, and have forgotten renewals that were made in the new window.
             Some(_) | None => full,
         };
+        let renewed_at = self
+            .leases
+            .get(&id)
+            .map_or(Duration::ZERO, |timer| timer.renewed_at);
         let timer = Timer {
             has_window: true,
-            ..self.new_timer(deadline, ttl_secs, epoch)
+            ..self.new_timer(renewed_at, deadline, ttl_secs, epoch)
         };
         self.remove(id);
         self.insert(id, timer);

@@ -3,67 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::lease_member::Member;
 use crate::golden::unhex;
-use crate::support::{leased_put, renew, restore, snapshot};
+use crate::support::{leased_put, renew};
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_kv::{
-    Command, Import, Keyspace, LeaseClock, LeaseEpoch, LeaseId, LogEntry, Revision, RevisionBump,
-};
+use quorate_kv::{Command, Import, Keyspace, LeaseEpoch, LeaseId, LogEntry, Revision, RevisionBump};
 
 const TTL: i64 = 1000;
 const LEASE: LeaseId = LeaseId(1);
-
-/// A keyspace and its clock, as a server drives them.
-struct Member {
-    keyspace: Keyspace,
-    clock: LeaseClock,
-    applied: usize,
-}
-
-impl Member {
-    fn start(keyspace: Keyspace, applied: usize, now: Duration) -> Self {
-        let mut clock = LeaseClock::new();
-        clock.restore(&keyspace, now);
-        clock.resume(now);
-        Self {
-            keyspace,
-            clock,
-            applied,
-        }
-    }
-
-    fn from_snapshot_of(other: &mut Self, now: Duration) -> Self {
-        let keyspace = restore(snapshot(&mut other.keyspace, 1 << 20)).unwrap();
-        Self::start(keyspace, other.applied, now)
-    }
-
-    fn apply(&mut self, log: &[Bytes], now: Duration) {
-        for bytes in &log[self.applied..] {
-            self.applied += 1;
-            match LogEntry::decode(bytes.clone()).unwrap() {
-                LogEntry::Proposal(proposal) => {
-                    let events = self.keyspace.apply(proposal).leases;
-                    events.iter().for_each(|event| self.clock.observe(event, now));
-                }
-                LogEntry::Checkpoint(checkpoint) => {
-                    self.keyspace.apply_checkpoint(self.applied as u64, checkpoint);
-                    self.clock.observe_checkpoint(&self.keyspace, now);
-                }
-                LogEntry::Expiries(_) => unreachable!("these tests replay such entries"),
-            }
-        }
-    }
-
-    fn checkpoint(&self, now: Duration) -> Option<Bytes> {
-        Some(LogEntry::Checkpoint(self.clock.checkpoint(now)?).encode())
-    }
-
-    fn left(&mut self, id: LeaseId, now: Duration) -> Option<Duration> {
-        self.clock.catch_up(&self.keyspace);
-        self.clock.remaining(id, now)
-    }
-}
 
 fn secs(secs: u64) -> Duration {
     Duration::from_secs(secs)

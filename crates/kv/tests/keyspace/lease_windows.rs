@@ -4,62 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_kv::{
-    Caller, Command, Keyspace, LeaseClock, LeaseId, LogEntry, Proposal, RevokeCause, WindowCheckpoint,
-};
+use quorate_kv::{Caller, Command, LeaseId, LogEntry, RevokeCause, WindowCheckpoint};
 
+use super::lease_member::Member;
 use crate::golden::unhex;
-use crate::support::{renew, restore, snapshot};
+use crate::support::renew;
 
 const LEASE: LeaseId = LeaseId(1);
 const SECOND: Duration = Duration::from_secs(1);
-
-struct Member {
-    keyspace: Keyspace,
-    clock: LeaseClock,
-    applied: usize,
-    /// False if the member reads the log as release 0.2.1 does.
-    knows_windows: bool,
-}
-
-impl Member {
-    fn start(keyspace: Keyspace, applied: usize, now: Duration) -> Self {
-        let mut clock = LeaseClock::tied_to_log();
-        clock.restore(&keyspace, now);
-        clock.resume(now);
-        Self {
-            keyspace,
-            clock,
-            applied,
-            knows_windows: true,
-        }
-    }
-
-    fn apply(&mut self, log: &[Bytes], now: Duration) {
-        for bytes in &log[self.applied..] {
-            self.applied += 1;
-            let index = self.applied as u64;
-            if self.knows_windows
-                && let Some(entry) = WindowCheckpoint::decode(bytes).unwrap()
-            {
-                let events = self.keyspace.apply_window_checkpoint(index, &entry).leases;
-                self.clock.observe_window_checkpoint(&self.keyspace, &events, now);
-            } else if let LogEntry::Checkpoint(checkpoint) = LogEntry::decode(bytes.clone()).unwrap() {
-                self.keyspace.apply_checkpoint(index, checkpoint);
-                self.clock.observe_checkpoint(&self.keyspace, now);
-            } else {
-                for event in self
-                    .keyspace
-                    .apply(Proposal::decode(bytes.clone()).unwrap())
-                    .leases
-                {
-                    self.clock.observe(&event, now);
-                }
-            }
-            self.clock.catch_up(&self.keyspace);
-        }
-    }
-}
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -99,8 +51,8 @@ impl Cluster {
     fn with_window(ttl_secs: i64) -> Self {
         let now = Duration::ZERO;
         let mut cluster = Self {
-            leader: Member::start(Keyspace::new(), 0, now),
-            follower: Member::start(Keyspace::new(), 0, now),
+            leader: Member::tied_to_log(now),
+            follower: Member::tied_to_log(now),
             log: Vec::new(),
             now,
             ttl: Duration::from_secs(ttl_secs.unsigned_abs()),
@@ -114,7 +66,7 @@ impl Cluster {
 
     fn commit(&mut self, entry: Bytes) {
         self.log.push(entry);
-        self.leader.apply(&self.log, self.now);
+        self.leader.apply_and_catch_up(&self.log, self.now);
     }
 
     /// Returns true if the lease was renewed in memory.
@@ -128,7 +80,7 @@ impl Cluster {
         });
         if !is_in_memory {
             self.commit(renew(&[1]).encode());
-            self.follower.apply(&self.log, self.now);
+            self.follower.apply_and_catch_up(&self.log, self.now);
         }
         is_in_memory
     }
@@ -136,7 +88,7 @@ impl Cluster {
     fn run(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.step(Step::Second);
-            self.follower.apply(&self.log, self.now);
+            self.follower.apply_and_catch_up(&self.log, self.now);
         }
     }
 
@@ -145,7 +97,7 @@ impl Cluster {
             Step::Second => {
                 self.now += SECOND;
                 let checkpoint = self.leader.clock.checkpoint(self.now).unwrap();
-                self.commit(match self.leader.clock.window_checkpoint(checkpoint, true) {
+                self.commit(match self.leader.clock.window_checkpoint(checkpoint) {
                     Some(entry) => entry.encode(),
                     None => LogEntry::Checkpoint(checkpoint).encode(),
                 });
@@ -155,13 +107,10 @@ impl Cluster {
                 self.keep_alive();
             }
             Step::Failover => std::mem::swap(&mut self.leader, &mut self.follower),
-            Step::RestartFromSnapshot => {
-                let keyspace = restore(snapshot(&mut self.leader.keyspace, 1 << 20)).unwrap();
-                self.leader = Member::start(keyspace, self.log.len(), self.now);
-            }
-            Step::RestartFromLog => self.leader = Member::start(Keyspace::new(), 0, self.now),
+            Step::RestartFromSnapshot => self.leader = Member::from_snapshot_of(&mut self.leader, self.now),
+            Step::RestartFromLog => self.leader = Member::tied_to_log(self.now),
         }
-        self.leader.apply(&self.log, self.now);
+        self.leader.apply_and_catch_up(&self.log, self.now);
     }
 
     fn left(&self) -> Duration {
@@ -169,9 +118,9 @@ impl Cluster {
     }
 
     fn left_after_downgrade(&self) -> Duration {
-        let mut old = Member::start(Keyspace::new(), 0, self.now);
+        let mut old = Member::tied_to_log(self.now);
         old.knows_windows = false;
-        old.apply(&self.log, self.now);
+        old.apply_and_catch_up(&self.log, self.now);
         assert_eq!(old.keyspace.lease(LEASE), self.leader.keyspace.lease(LEASE));
         old.clock.remaining(LEASE, self.now).unwrap()
     }
@@ -254,6 +203,30 @@ fn a_renewal_at_the_end_of_its_window_survives_a_restart_and_a_downgrade() {
 fn an_abandoned_lease_expires_despite_a_restart_or_failover_every_second() {
     for fault in [Step::RestartFromSnapshot, Step::RestartFromLog, Step::Failover] {
         check(10, &[fault, Step::Second].repeat(20));
+    }
+}
+
+#[test]
+fn a_restarted_member_distrusts_its_timer_until_the_next_keep_alive() {
+    for restart in [Step::RestartFromSnapshot, Step::RestartFromLog] {
+        // Without a delay, the next window opens after the restart.
+        for delay in [0, 3] {
+            let mut cluster = Cluster::with_window(10);
+            assert!(cluster.keep_alive());
+            cluster.run(delay);
+            cluster.step(restart);
+            cluster.step(Step::Failover);
+            cluster.run(2);
+
+            assert!(cluster.follower.clock.may_overstate(LEASE), "{restart:?} {delay}");
+            assert!(!cluster.leader.clock.may_overstate(LEASE));
+            assert_eq!(cluster.now + cluster.left(), cluster.promised);
+
+            cluster.keep_alive();
+            cluster.run(2);
+            assert!(!cluster.follower.clock.may_overstate(LEASE));
+            assert_eq!(cluster.follower.left(LEASE, cluster.now), Some(cluster.left()));
+        }
     }
 }
 

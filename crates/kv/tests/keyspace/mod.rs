@@ -3,6 +3,7 @@ mod alarms;
 mod changes;
 mod compaction;
 mod following;
+mod lease_member;
 mod lease_outages;
 mod lease_time;
 mod lease_windows;

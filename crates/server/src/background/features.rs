@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{Configuration, MemberKind, NodeId};
+use quorate::unanimity::full_members;
+use quorate::{Configuration, NodeId};
 use quorate_kv::{Announcement, Caller, Command, Feature, Features, Member, MemberId, StateCheck};
 use tonic::Status;
 
@@ -66,9 +67,7 @@ pub(crate) fn minor(version: &str) -> &str {
 
 /// The members that apply commands, which is all but the witnesses.
 pub(crate) fn appliers(members: &Configuration) -> impl Iterator<Item = MemberId> + use<> {
-    let is_full = |node: &NodeId| members.kind(*node) == MemberKind::Full;
-    let full: Vec<NodeId> = members.members().into_iter().filter(is_full).collect();
-    full.into_iter().map(|node| MemberId(node.0))
+    full_members(members).into_iter().map(|node| MemberId(node.0))
 }
 
 /// Publishes the member's entry and its features through the log, unless the keyspace already has both.

@@ -157,12 +157,13 @@ async fn propose_checkpoints(node: &Node) {
 /// Encodes a checkpoint, which also opens renewal windows for the leases that were just renewed.
 fn encode_checkpoint(node: &Node, checkpoint: LeaseCheckpoint) -> Bytes {
     let may_open = node.is_current() && node.members_without(Feature::BoundedLeaseTime).is_empty();
-    match node
-        .shared()
-        .leases
-        .lock()
-        .window_checkpoint(checkpoint, may_open)
-    {
+    let clock = node.shared().leases.lock();
+    let entry = if may_open {
+        clock.window_checkpoint(checkpoint)
+    } else {
+        clock.checkpoint_without_new_windows(checkpoint)
+    };
+    match entry {
         Some(entry) => entry.encode(),
         None => LogEntry::Checkpoint(checkpoint).encode(),
     }

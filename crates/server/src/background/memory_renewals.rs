@@ -5,22 +5,20 @@
 //! - A failed attempt is harmless, and the keep-alive then uses the log.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use quorate::{EntryId, NodeId};
+use quorate::NodeId;
 use quorate_kv::{Caller, Command, LeaseId, Proposal};
 use serde::Serialize;
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::features::appliers;
 use super::renewal_budget::RenewalBudget;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
+use crate::peer_requests::ask;
 
 /// A member's confirmation that it has restarted the timers. A renewal succeeds if all confirmations are identical.
 #[derive(Serialize)]
@@ -69,15 +67,10 @@ pub(crate) fn is_request(request: &[u8]) -> bool {
     request.starts_with(REQUEST_PREFIX)
 }
 
-/// Responds to a peer with a confirmation. An empty response is a refusal.
-pub(crate) async fn answer_peer(node: Arc<Node>, request: Bytes, respond: oneshot::Sender<Bytes>) {
-    let confirm = async {
-        let (caller, ids) = decode_request(&request)?;
-        Some(renew_locally(&node, caller, ids).await?.encode())
-    };
-    let response = timeout(PEER_TIMEOUT, confirm).await.ok().flatten();
-    // Fails if the peer has stopped waiting.
-    let _ = respond.send(response.unwrap_or_default());
+/// The confirmation for a peer's request, or `None` if this member refuses.
+pub(crate) async fn answer_peer(node: &Node, request: &Bytes) -> Option<Bytes> {
+    let (caller, ids) = decode_request(request)?;
+    Some(renew_locally(node, caller, ids).await?.encode())
 }
 
 async fn renew_everywhere(node: &Arc<Node>, caller: &Caller, ids: &[LeaseId]) -> Option<Vec<i64>> {
@@ -86,54 +79,33 @@ async fn renew_everywhere(node: &Arc<Node>, caller: &Caller, ids: &[LeaseId]) ->
     let mut responses = FuturesUnordered::new();
     for &member in &own.members {
         if member != node.identity().member_id {
-            // The task outlives an attempt that times out. Otherwise the connection to a distant member, whose
-            // handshake takes several round trips, would never be established.
-            responses.push(tokio::spawn(ask(
-                Arc::clone(node),
-                NodeId(member),
-                request.clone(),
-            )));
+            responses.push(ask(node, NodeId(member), request.clone()));
         }
     }
 
     let expected = own.encode();
     while let Some(response) = responses.next().await {
-        if response.ok()?? != expected {
+        if response? != expected {
             return None;
         }
     }
     Some(own.ttls)
 }
 
-async fn ask(node: Arc<Node>, peer: NodeId, request: Bytes) -> Option<Bytes> {
-    let response = node.replica().request_of_peer(peer, request);
-    timeout(PEER_TIMEOUT, response).await.ok()?.ok()
-}
-
 async fn renew_locally(node: &Node, caller: Caller, ids: Vec<LeaseId>) -> Option<Confirmation> {
     // The published status can be older than the keep-alive.
     let raft = node.raft_now().await.ok()?;
-    let leader = raft.leader?;
-    let members: Vec<u64> = appliers(&raft.configuration).map(|member| member.0).collect();
-    // A member whose removal is not committed could still lead, with a timer that was not restarted.
-    let is_membership_settled = raft.configuration_index <= raft.commit_index && members.contains(&leader.0);
-    if !is_membership_settled || !node.is_current() {
+    if !node.is_current() {
         return None;
     }
-
-    let required = if leader == raft.id {
-        EntryId {
-            term: raft.term,
-            index: raft.commit_index,
-        }
-    } else {
-        EntryId::ZERO
-    };
-    let answer = node.read_local(Query::RenewInMemory(caller, ids, required)).await;
+    let answer = node
+        .read_local(Query::RenewInMemory(caller, ids, Box::new(raft)))
+        .await;
+    let (view, ttls) = answer!(answer.ok()?, RenewInMemory)?;
     Some(Confirmation {
-        term: raft.term.0,
-        members,
-        ttls: answer!(answer.ok()?, RenewInMemory)?,
+        term: view.term.0,
+        members: view.members.iter().map(|member| member.0).collect(),
+        ttls,
     })
 }
 
@@ -159,7 +131,6 @@ fn decode_request(request: &Bytes) -> Option<(Caller, Vec<LeaseId>)> {
 /// Earlier releases expect JSON, and respond to this with an error.
 const REQUEST_PREFIX: &[u8] = b"renew";
 const MAX_REQUEST_BYTES: usize = 64 << 10;
-const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {

@@ -30,6 +30,7 @@ use tonic::{Code, Status};
 
 pub(crate) use access::FromCtl;
 pub(crate) use recorder::Recorder;
+pub(crate) use reports::answer_peer;
 
 use crate::auth::Ended;
 use crate::gateway;
@@ -63,7 +64,6 @@ impl Dashboard {
     pub(crate) fn new(node: &Arc<Node>, mode: DashboardMode, recorder: &Arc<Recorder>) -> Dashboard {
         let (node, recorder) = (Arc::clone(node), Arc::clone(recorder));
         let dashboard = Dashboard { node, mode, recorder };
-        reports::serve_peers(&dashboard);
         diagnosis::serve_queries(&dashboard.node);
         dashboard
     }

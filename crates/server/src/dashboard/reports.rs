@@ -5,21 +5,20 @@
 //! - A member that is frozen or cut off costs its caller at most [`TIMEOUT`], and other callers nothing.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::NodeId;
 use quorate_kv::{AuthRevision, Caller, Credentials, UserName};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::{Dashboard, diagnosis, status};
-use crate::background::memory_renewals;
+use super::{Dashboard, DashboardMode, Recorder, diagnosis, status};
 use crate::migration::access::still_loading;
 use crate::migration::diagnosis::problems_for;
+use crate::node::Node;
+use crate::peer_requests::TIMEOUT;
 use crate::security_report::Audience;
 use crate::{translate, usage};
 
@@ -82,29 +81,17 @@ pub(super) async fn fetch(
     }
 }
 
-/// Answers the requests of other members for as long as this member runs.
-pub(super) fn serve_peers(dashboard: &Dashboard) {
-    let (runtime, mode, recorder) = (Handle::current(), dashboard.mode, Arc::clone(&dashboard.recorder));
-    // The node owns the function below, which therefore must not own the node.
-    let node = Arc::downgrade(&dashboard.node);
-    dashboard.node.replica().on_peer_request(move |request, respond| {
-        let Some(node) = node.upgrade() else { return };
-        if memory_renewals::is_request(&request) {
-            runtime.spawn(memory_renewals::answer_peer(node, request, respond));
-            return;
-        }
-        let recorder = Arc::clone(&recorder);
-        let dashboard = Dashboard { node, mode, recorder };
-        runtime.spawn(async move {
-            if let Ok(answer) = timeout(TIMEOUT, answer_peer(&dashboard, &request)).await {
-                // Fails if the peer has stopped waiting.
-                let _ = respond.send(encode(answer));
-            }
-        });
-    });
+/// The response to another member's request for a report.
+pub(crate) async fn answer_peer(
+    node: Arc<Node>,
+    mode: DashboardMode,
+    recorder: Arc<Recorder>,
+    request: &[u8],
+) -> Bytes {
+    encode(report_for_peer(&Dashboard { node, mode, recorder }, request).await)
 }
 
-async fn answer_peer(dashboard: &Dashboard, request: &[u8]) -> Result<Value, Status> {
+async fn report_for_peer(dashboard: &Dashboard, request: &[u8]) -> Result<Value, Status> {
     let request = Some(request).filter(|request| request.len() <= MAX_REQUEST_BYTES);
     let request: Option<PeerRequest> = request.and_then(|request| serde_json::from_slice(request).ok());
     let PeerRequest { name, request, user } =
@@ -154,6 +141,5 @@ struct PeerRequest {
 /// The report, or the code and the message of an error.
 type PeerResponse = Result<Value, (i32, String)>;
 
-const TIMEOUT: Duration = Duration::from_millis(2500);
 const MAX_REQUEST_BYTES: usize = 64 << 10;
 const MAX_RESPONSE_BYTES: usize = 4 << 20;

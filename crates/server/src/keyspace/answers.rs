@@ -51,8 +51,8 @@ impl KvMachine {
             }
             Query::ExpiredLeases => Answer::ExpiredLeases(self.expired_leases()),
             Query::GuaranteedTtl(caller, id) => Answer::GuaranteedTtl(self.guaranteed_ttl(&caller, id)),
-            Query::RenewInMemory(caller, ids, required) => {
-                Answer::RenewInMemory(self.renew_in_memory(&caller, &ids, required))
+            Query::RenewInMemory(caller, ids, raft) => {
+                Answer::RenewInMemory(self.renew_in_memory(&caller, &ids, &raft))
             }
             Query::Lease(id) => Answer::Lease(Ok((revision, self.lease_view(id)))),
             Query::LeaseWithKeys(caller, id) => {
@@ -155,10 +155,14 @@ impl KvMachine {
 
     fn lease_view(&self, id: LeaseId) -> Option<LeaseView> {
         let lease = self.keyspace.lease(id)?;
-        let left = self.shared.leases.lock().remaining(id, self.shared.now())?;
+        let clock = self.shared.leases.lock();
+        let left = clock.remaining(id, self.shared.now())?;
+        let may_overstate = clock.may_overstate(id);
+        drop(clock);
         Some(LeaseView {
             granted_secs: lease.ttl_secs,
             left_secs: int64(left.as_secs()),
+            may_overstate,
             keys: lease.keys.iter().cloned().collect(),
         })
     }

@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 use quorate::segments::{self, Segments};
 use quorate::tuning::CHUNK_BYTES;
-use quorate::{EntryId, Index};
+use quorate::unanimity::ClusterView;
+use quorate::{EntryId, Index, Status as RaftStatus};
 use quorate_kv::follow::FollowEntry;
 use quorate_kv::load::LoadEntry;
 use quorate_kv::{
@@ -347,13 +348,12 @@ impl KvMachine {
         &self,
         caller: &Caller,
         ids: &[LeaseId],
-        required: EntryId,
-    ) -> Option<Vec<i64>> {
-        if self.applied.term < required.term || self.applied.index < required.index {
-            return None;
-        }
+        raft: &RaftStatus,
+    ) -> Option<(ClusterView, Vec<i64>)> {
+        let view = ClusterView::of(raft, self.applied)?;
         let mut clock = self.shared.leases.lock();
-        clock.renew_in_memory(&self.keyspace, caller, ids, self.shared.now())
+        let ttls = clock.renew_in_memory(&self.keyspace, caller, ids, self.shared.now())?;
+        Some((view, ttls))
     }
 
     /// Passes the grants, renewals and revocations so far to the lease clock.

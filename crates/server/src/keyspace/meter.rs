@@ -96,11 +96,11 @@ impl Meter {
             | Answer::ExpiredLeases(_) => {
                 return;
             }
-            Answer::RenewInMemory(ttls) => {
+            Answer::RenewInMemory(renewed) => {
                 return self
                     .metrics
                     .applied
-                    .count_renewals(ttls.as_ref().map_or(0, Vec::len));
+                    .count_renewals(renewed.as_ref().map_or(0, |(_, ttls)| ttls.len()));
             }
             Answer::Nothing | Answer::Leases(_) | Answer::Lease(_) | Answer::GuaranteedTtl(_) => return,
             Answer::Password(_) | Answer::May(_) | Answer::Unwatchable(_) => return,

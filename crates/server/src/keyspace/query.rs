@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate::EntryId;
+use quorate::Status as RaftStatus;
 use quorate::segments::{Position, Usage};
+use quorate::unanimity::ClusterView;
 use quorate_kv::follow::Pairing;
 use quorate_kv::{
     Alarm, AuthStatus, Backup, BackupBatch, BackupLimits, Caller, Command, DeletionCost, Error, HashProgress,
@@ -41,9 +42,8 @@ pub(crate) enum Query {
     ExpiredLeases,
     /// Reads the seconds that a lease is guaranteed to have left, for a caller who may renew it.
     GuaranteedTtl(Caller, LeaseId),
-    /// Restarts the timers of leases and returns their TTLs, if the last applied command has at least this term and
-    /// this index.
-    RenewInMemory(Caller, Vec<LeaseId>, EntryId),
+    /// Restarts the timers of leases and returns their TTLs, if a member with this status may confirm a renewal.
+    RenewInMemory(Caller, Vec<LeaseId>, Box<RaftStatus>),
     /// Reads one lease without its keys, which needs no rights.
     Lease(LeaseId),
     /// Reads one lease with its keys, on behalf of a caller.
@@ -105,7 +105,7 @@ pub(crate) enum Answer {
     Leases(Result<(Revision, Vec<LeaseId>), Error>),
     ExpiredLeases(Vec<(LeaseId, LeaseEpoch)>),
     GuaranteedTtl(Option<i64>),
-    RenewInMemory(Option<Vec<i64>>),
+    RenewInMemory(Option<(ClusterView, Vec<i64>)>),
     Lease(Result<(Revision, Option<LeaseView>), Error>),
     Password((AuthStatus, Option<PasswordHash>)),
     May(Result<(), Error>),
@@ -133,6 +133,8 @@ pub(crate) struct LeaseView {
     pub(crate) granted_secs: i64,
     /// The remaining time to live in whole seconds.
     pub(crate) left_secs: i64,
+    /// True if other members may give the lease less time than `left_secs`.
+    pub(crate) may_overstate: bool,
     /// The keys that are deleted when the lease ends.
     pub(crate) keys: Vec<Bytes>,
 }

@@ -16,6 +16,7 @@ use crate::background::renewals::Renewals;
 use crate::background::stalled_renewals::keep_alive;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
+use crate::remaining_ttl::PeerTtls;
 use crate::services::{RpcResult, StreamTermination, unexpected};
 use crate::translate;
 
@@ -24,6 +25,7 @@ pub(crate) struct Lease {
     node: Arc<Node>,
     ids: LeaseIds,
     renewals: Renewals,
+    peer_ttls: PeerTtls,
 }
 
 impl Lease {
@@ -32,6 +34,7 @@ impl Lease {
         Lease {
             ids: LeaseIds::new(node.identity().member_id),
             renewals: Renewals::start(node),
+            peer_ttls: PeerTtls::new(),
             node: Arc::clone(node),
         }
     }
@@ -154,7 +157,11 @@ impl LeaseRpc for Lease {
             ..Default::default()
         };
         if let Some(lease) = lease {
-            response.ttl = lease.left_secs;
+            response.ttl = if lease.may_overstate {
+                self.peer_ttls.minimum(&self.node, id, lease.left_secs).await?
+            } else {
+                lease.left_secs
+            };
             response.granted_ttl = lease.granted_secs;
             response.keys = if request.keys { lease.keys } else { Vec::new() };
         }

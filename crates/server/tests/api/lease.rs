@@ -158,6 +158,30 @@ async fn the_time_left_survives_a_restart_of_all_members() {
     tokio::join!(check_restart_of_all(3), check_restart_of_all(100_000));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_follower_reports_no_more_time_than_the_leader() {
+    let mut cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
+    let mut client = cluster.client(leader);
+    let id = client.grant(1000, 0).await.id;
+    // The keep-alive leads to a renewal window, which adds 30 s to the recorded time.
+    keep_alive(&mut client, id).await;
+    eventually("lease time to pass", async || {
+        client.time_to_live(id).await.ttl <= 995
+    })
+    .await;
+
+    let follower = (leader + 1) % 3;
+    cluster.stop(follower).await;
+    cluster.restart_ready(follower).await;
+    let honored = client.time_to_live(id).await.ttl;
+    let reported = cluster.client(follower).time_to_live(id).await.ttl;
+    assert!(
+        (1..=honored).contains(&reported),
+        "the follower reports {reported} s, and the leader {honored} s"
+    );
+}
+
 async fn check_restart_of_all(snapshot_count: u64) {
     let mut cluster = Cluster::start_with(3, |config| config.snapshot_count = snapshot_count).await;
     let mut client = cluster.client(0);

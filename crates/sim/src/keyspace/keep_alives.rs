@@ -6,36 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_kv::{Caller, LeaseClock, LeaseEpoch, LeaseId};
-use quorate_raft::{EntryId, MemberKind, NodeId, Status, Term};
+use quorate_node::unanimity::ClusterView;
+use quorate_raft::NodeId;
 
 use super::{Member, Model};
 use crate::invariant::Invariant::KeyLeases;
 use crate::invariant::Violation;
-
-/// The part of their Raft state on which all members must agree.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RenewalView {
-    term: Term,
-    members: BTreeSet<NodeId>,
-}
-
-impl RenewalView {
-    /// Returns `None` if a server in this state refuses to renew in memory.
-    pub(crate) fn of(status: &Status, applied: EntryId) -> Option<Self> {
-        let leader = status.leader?;
-        let is_full = |node: &NodeId| status.configuration.kind(*node) == MemberKind::Full;
-        let members: BTreeSet<NodeId> = status
-            .configuration
-            .members()
-            .into_iter()
-            .filter(is_full)
-            .collect();
-        let is_settled = status.configuration_index <= status.commit_index && members.contains(&leader);
-        let is_up_to_date = applied.term >= status.term && applied.index >= status.commit_index;
-        let term = status.term;
-        (is_settled && (leader != status.id || is_up_to_date)).then_some(Self { term, members })
-    }
-}
 
 #[derive(Debug, Default)]
 pub(super) struct KeepAlives {
@@ -46,7 +22,7 @@ pub(super) struct KeepAlives {
 #[derive(Debug)]
 struct Attempt {
     begun: Duration,
-    view: RenewalView,
+    view: ClusterView,
     ttl_secs: i64,
     confirmed: BTreeSet<NodeId>,
 }
@@ -70,7 +46,7 @@ impl KeepAlives {
 
 impl Member {
     /// Answers the keep-alives that wait for this member, and begins new ones.
-    pub(crate) fn renew_in_memory(&mut self, view: &RenewalView, model: &mut Model) {
+    pub(crate) fn renew_in_memory(&mut self, view: &ClusterView, model: &mut Model) {
         let KeepAlives { attempts, promises } = &mut model.keep_alives;
         attempts.retain(|_, attempt| self.now < attempt.begun + ATTEMPT_TIMEOUT);
         if !self.is_current() {
@@ -107,6 +83,9 @@ impl Member {
                     epoch: model.newest.leases.get(&id).map(|(_, epoch)| *epoch),
                     members: view.members.clone(),
                 };
+                if let Some(deadline) = promise.epoch.and_then(|epoch| model.deadlines.get_mut(&epoch)) {
+                    *deadline = promise.until.max(*deadline);
+                }
                 promises.insert(id, promise);
                 attempts.remove(&id);
             }

@@ -57,7 +57,12 @@ impl Member {
         let Some(checkpoint) = self.leases.due_checkpoint(self.now) else {
             return Ok(None);
         };
-        let Some(entry) = self.leases.window_checkpoint(checkpoint, self.is_current()) else {
+        let entry = if self.is_current() {
+            self.leases.window_checkpoint(checkpoint)
+        } else {
+            self.leases.checkpoint_without_new_windows(checkpoint)
+        };
+        let Some(entry) = entry else {
             return Ok(Some((checkpoint, LogEntry::Checkpoint(checkpoint).encode())));
         };
         for id in entry.ids() {

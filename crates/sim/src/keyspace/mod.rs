@@ -23,7 +23,6 @@ use std::time::Duration;
 use quorate_kv::WatchConfig;
 
 pub(crate) use fetch::{Fetched, Rescue, Source, search};
-pub(crate) use keep_alives::RenewalView;
 pub(crate) use member::Member;
 pub(crate) use model::Model;
 pub(crate) use watches::WatchClient;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use quorate_kv::{LeaseCheckpoint, Proposal};
 use quorate_node::Sessions;
 use quorate_node::driver::DriverInput;
+use quorate_node::unanimity::ClusterView;
 use quorate_raft::NodeId;
 
 use super::client_workload::ClientWorkload;
@@ -18,7 +19,7 @@ use super::environment::Environment;
 use super::events::ScheduledEvent;
 use crate::digest::Digest;
 use crate::invariant::Violation;
-use crate::keyspace::{Member, Model, RenewalView, Sizes, WatchClient, Workload};
+use crate::keyspace::{Member, Model, Sizes, WatchClient, Workload};
 use crate::marks::{Mark, Marks};
 use crate::ports::Caller;
 use crate::registers::{MachineFlaw, Registers};
@@ -158,7 +159,7 @@ impl KeyspaceWorkload {
         let process = cluster.server(node).process.as_ref();
         let leader = process.and_then(|process| process.view().leader);
         let view = process
-            .and_then(|process| RenewalView::of(&process.driver.status(), process.apply.applier.applied()));
+            .and_then(|process| ClusterView::of(&process.driver.status(), process.apply.applier.applied()));
         let Some((member, run, marks)) = self.keyspace_of(env, cluster, node) else {
             return Ok(LeaseWork::default());
         };
