@@ -5,15 +5,15 @@ mod restore;
 mod show;
 
 use crate::snapshot::{Output, interruptible, progress};
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use clap::{Args, Subcommand};
 use quorate_ctl::moment::with_days;
 use quorate_ctl::{BackupQuery, UndoTarget, output};
 use quorate_etcd_api::mvccpb::KeyValue;
-use quorate_server::Archived;
 use quorate_server::archive::{
     Archive, ArchiveConfig, ArchiveError, Damage, Goal, Moment, Progress, Scratch, Survey, rfc3339,
 };
+use quorate_server::{Archived, RestoreError};
 use std::hash::{BuildHasher, RandomState};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -87,7 +87,11 @@ struct Source {
 /// If it cannot be read, does not have what was asked for, or `verify` finds damage.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     show_warnings();
-    match options.action {
+    run_action(options.action).await.map_err(suggest_key_file)
+}
+
+async fn run_action(action: Action) -> anyhow::Result<()> {
+    match action {
         Action::List(source) => source.show(Archive::list).await.map(drop),
         Action::Verify { source, max_age } => {
             let survey = source
@@ -125,6 +129,22 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         }
         Action::Restore(options) => restore::run(*options).await,
     }
+}
+
+/// Adds the flag to the library's error about a missing key. The backup does not reveal which kind of file has it.
+fn suggest_key_file(error: anyhow::Error) -> anyhow::Error {
+    let needs_key = matches!(error.downcast_ref(), Some(ArchiveError::NeedsKey))
+        || matches!(
+            error.downcast_ref(),
+            Some(RestoreError::Archive(ArchiveError::NeedsKey))
+        );
+    if !needs_key {
+        return error;
+    }
+    anyhow!(
+        "the backup is encrypted: pass its key file with --key-file, or use `--key-file cluster.conf` if \
+         `quorate init` created the cluster"
+    )
 }
 
 /// The settings of the backup at `url`.
