@@ -7,7 +7,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from secure_cluster import SecureCluster, file_of, member_line
+from secure_cluster import SecureCluster, endpoint, file_of, member_line
 
 BEGIN = "-----BEGIN QUORATE CLUSTER SECRET-----\n"
 FOREIGN = "another cluster"
@@ -119,6 +119,38 @@ def test_truncated_file_does_not_remove_running_members(secure: SecureCluster) -
         secure.wait_for_no_warning(node, "secret_ignored")
     assert secure.settle() == ids
     secure.verify()
+
+
+def test_status_names_invalid_member_line_and_uses_last_valid_list(secure: SecureCluster) -> None:
+    a, b, _ = secure.bootstrap()
+    text = secure.file.read_text()
+    line = text.splitlines().index(member_line(b)) + 1
+    problem = f"invalid cluster file {file_of(a)}: line {line}:"
+    file_of(a).write_text(text.replace(member_line(b), f"b {b.host}"))
+    (secure.home / "a.quorate").symlink_to(a.data)
+    # A fallback to the client port must stay within this cluster. It fails there, because it has no credentials.
+    wrapper = ["env", f"ETCDCTL_ENDPOINTS={endpoint(a)}"]
+
+    def shows_all_members() -> bool:
+        output = secure.run("status", "--output", "json", code=None, wrapper=wrapper)
+        if output.code not in (0, 3):
+            return False
+        assert any(problem in note for note in output.json["notes"])
+        return sorted(member["name"] for member in output.json["members"]) == ["a", "b", "c"]
+
+    secure.wait("the status of all members", shows_all_members)
+    assert problem in secure.refusal("recover", "--data-dir", a.data, "--dry-run")
+
+    a.stop()
+    assert problem in secure.run("status", "--data-dir", a.data, code=1).text
+
+
+def test_backup_commands_suggest_cluster_file_as_key_file(secure: SecureCluster) -> None:
+    (a,) = secure.bootstrap("a", backup=True)
+    secure.wait_for_backup(secure.write(a))
+    a.stop()
+    for command in (["list"], ["verify"], ["restore", "--file", "restored.db"], ["restore", "--data-dir", "restored"]):
+        assert "--key-file cluster.conf" in secure.refusal("backup", *command, secure.backup_directory)
 
 
 @pytest.mark.parametrize("encoding", [pytest.param("utf-8-sig", marks=pytest.mark.quick), "utf-16"])

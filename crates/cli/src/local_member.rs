@@ -4,7 +4,10 @@
 //! process's environment, and the environment file of the packaged service. Sources are never mixed, because they may
 //! describe different members.
 
+mod invalid_cluster_file;
 pub(crate) mod service;
+
+pub(crate) use invalid_cluster_file::InvalidClusterFile;
 
 use crate::privileges::{self, Owner};
 use crate::settings_file::{self, Settings};
@@ -224,7 +227,13 @@ fn adopt_settings(settings: &Settings, owner: Owner, data_dir: &Path) -> anyhow:
         );
     }
     // An invalid cluster file must not be reported as a problem with `SETTINGS`.
-    settings.cluster_file().map(ClusterFile::read).transpose()?;
+    if let Some(Err(error)) = settings.cluster_file().map(ClusterFile::read) {
+        bail!(InvalidClusterFile {
+            message: crate::describe(&error),
+            settings: settings.clone(),
+            data_dir: data_dir.to_owned(),
+        });
+    }
     args::start_options(settings.arguments().map(OsString::from), |_| None)
         .with_context(|| format!("invalid {shown}"))
 }

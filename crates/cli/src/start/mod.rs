@@ -25,7 +25,7 @@ mod values;
 
 pub(crate) use cluster_file::{
     DEFAULT_RETENTION, awaits_bootstrap, check_cluster_file, check_shared_settings, is_loopback_host,
-    local_name,
+    local_name, recorded_peer_url,
 };
 
 use crate::logging;

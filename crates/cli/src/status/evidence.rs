@@ -2,7 +2,7 @@
 
 use super::Options;
 use super::view::View;
-use crate::local_member::{self, LocalMember, UnknownSettings};
+use crate::local_member::{self, InvalidClusterFile, LocalMember, UnknownSettings};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -36,7 +36,6 @@ pub(super) struct Evidence {
 pub(super) async fn collect(options: &Options) -> anyhow::Result<Evidence> {
     let deadline = Instant::now() + TIMEOUT;
     let flags = options.local.clone();
-    let is_local_requested = flags.data_dir.is_some() || flags.config_file.is_some();
     let found = if options.has_endpoints {
         Ok(None)
     } else {
@@ -46,19 +45,7 @@ pub(super) async fn collect(options: &Options) -> anyhow::Result<Evidence> {
     let mut evidence = match found {
         Ok(Some(member)) => through_peer_port(member, deadline).await?,
         Ok(None) => through_client_port(&options.cluster, deadline).await?,
-        Err(error) if is_local_requested => {
-            let unknown: UnknownSettings = error.downcast()?;
-            read_disk(deadline, move || of_directory(unknown)).await?
-        }
-        // For example, this user may not read the member's directory.
-        Err(error) => {
-            let remote = through_client_port(&options.cluster, deadline).await;
-            let mut evidence = remote.with_context(|| format!("{error:#}. The client port failed too"))?;
-            evidence
-                .notes
-                .push(format!("The client port was used: {error:#}"));
-            evidence
-        }
+        Err(error) => without_settings(error, options, deadline).await?,
     };
     evidence.local_flags = options.local.clone();
     evidence.views.sort_by_key(|view| {
@@ -69,6 +56,54 @@ pub(super) async fn collect(options: &Options) -> anyhow::Result<Evidence> {
         )
     });
     Ok(evidence)
+}
+
+/// Collects what is available although the search for the local member has failed with `error`.
+async fn without_settings(
+    error: anyhow::Error,
+    options: &Options,
+    deadline: Instant,
+) -> anyhow::Result<Evidence> {
+    if let Some(invalid) = error.downcast_ref::<InvalidClusterFile>()
+        && let Some(evidence) = through_serving_member(invalid.clone(), deadline).await
+    {
+        return Ok(evidence);
+    }
+    if options.local.data_dir.is_some() || options.local.config_file.is_some() {
+        let unknown: UnknownSettings = error.downcast()?;
+        return read_disk(deadline, move || of_directory(unknown)).await;
+    }
+
+    // For example, this user may not read the member's directory.
+    let remote = through_client_port(&options.cluster, deadline).await;
+    let mut evidence = remote.with_context(|| format!("{error:#}. The client port failed too"))?;
+    evidence
+        .notes
+        .push(format!("The client port was used: {error:#}"));
+    Ok(evidence)
+}
+
+/// Uses the last valid member list, which the running local member reports. Returns `None` unless that member has a
+/// leader, because recovery advice that ignores the backup in the cluster file could lose data.
+async fn through_serving_member(invalid: InvalidClusterFile, deadline: Instant) -> Option<Evidence> {
+    let note = format!("Correct the cluster file, because this member cannot restart with it: {invalid}");
+    let member = read_disk(deadline, move || Ok(invalid.partial_member()))
+        .await
+        .ok()??;
+    let mut evidence = through_peer_port(member, deadline).await.ok()?;
+
+    let survey = &mut evidence.survey;
+    let report = survey.reports.get(&survey.local)?;
+    if report.activity != Activity::Serving {
+        return None;
+    }
+    // The partial settings do not say whether the member is a witness or a standby, or whether it has a backup.
+    if let Some(peer) = report.peers.get(&survey.local) {
+        survey.peers.insert(survey.local.clone(), peer.clone());
+    }
+    evidence.local = None;
+    evidence.notes.push(note);
+    Some(evidence)
 }
 
 async fn through_peer_port(local: LocalMember, deadline: Instant) -> anyhow::Result<Evidence> {

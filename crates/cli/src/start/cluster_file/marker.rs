@@ -39,6 +39,11 @@ pub(crate) fn awaits_bootstrap(config: &ServerConfig) -> bool {
     has_never_joined && config.initial_cluster_state == ClusterState::New
 }
 
+/// Returns the peer URL that the member `name` last used, or `None` if it has never joined.
+pub(crate) fn recorded_peer_url(cluster_file: &Path, name: &str) -> anyhow::Result<Option<Url>> {
+    Ok(Marker::read(&path(cluster_file, name))?.map(|marker| marker.peer_url))
+}
+
 pub(super) fn path(cluster_file: &Path, name: &str) -> PathBuf {
     let mut path = cluster_file.as_os_str().to_owned();
     path.push(format!(".{name}.state"));

@@ -12,13 +12,12 @@ mod running;
 mod tests;
 
 pub(crate) use addresses::{is_loopback_host, local_name};
-pub(crate) use marker::{awaits_bootstrap, check_cluster_file};
+pub(crate) use marker::{awaits_bootstrap, check_cluster_file, recorded_peer_url};
 pub(super) use running::{Phase, follow, follow_server, open_process, record_join};
 
 use super::{Options, values};
 use addresses::Hosts;
 use anyhow::{Context, bail, ensure};
-use marker::Marker;
 use quorate_ctl::cluster_file::{ClusterFile, Settings, client_port};
 use quorate_server::archive::ArchiveConfig;
 use quorate_server::{Scheme, Url};
@@ -203,10 +202,7 @@ fn peer_url(path: &Path, file: &ClusterFile, name: &str) -> anyhow::Result<Url> 
         return Ok(https(&member.host, member.peer_port));
     }
     // A member that is being removed must be able to restart, because its removal may need its vote.
-    match Marker::read(&marker::path(path, name))? {
-        Some(marker) => Ok(marker.peer_url),
-        None => Err(addresses::unknown_name(file, name).into()),
-    }
+    recorded_peer_url(path, name)?.ok_or_else(|| addresses::unknown_name(file, name).into())
 }
 
 fn https(host: &str, port: u16) -> Url {

@@ -1,0 +1,45 @@
+//! Reaches a member that keeps running while its cluster file is invalid.
+
+use super::LocalMember;
+use crate::settings_file::Settings;
+use crate::{args, start};
+use quorate_server::TlsProtocol;
+use std::ffi::OsString;
+use std::fmt;
+use std::path::PathBuf;
+
+/// The cluster file in a member's recorded settings is unreadable or invalid.
+#[derive(Clone, Debug)]
+pub(crate) struct InvalidClusterFile {
+    pub(super) message: String,
+    pub(super) settings: Settings,
+    pub(super) data_dir: PathBuf,
+}
+
+impl InvalidClusterFile {
+    /// Describes the member well enough to contact it, provided that the file's secret is intact. The result lacks the
+    /// other members and the backup, so it must not be used for a recovery. Returns `None` if the address is unknown.
+    pub(crate) fn partial_member(&self) -> Option<LocalMember> {
+        let file = self.settings.cluster_file()?;
+        let mut settings = self.settings.clone();
+        settings.retain(|flag| ["name", "allow-plaintext"].contains(&flag));
+        let options = args::start_options(settings.arguments().map(OsString::from), |_| None).ok()?;
+        let mut member = LocalMember::new(options, self.data_dir.clone()).ok()?;
+
+        let config = &mut member.config;
+        let peer_url = start::recorded_peer_url(file, &config.name).ok()??;
+        config.listen_peer_urls = vec![peer_url.clone()];
+        config.initial_advertise_peer_urls = vec![peer_url];
+        config.use_cluster_secret(file, TlsProtocol::default());
+        member.members_file = Some(file.to_owned());
+        Some(member)
+    }
+}
+
+impl fmt::Display for InvalidClusterFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for InvalidClusterFile {}
