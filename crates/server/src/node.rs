@@ -352,25 +352,6 @@ impl Node {
         raft.configuration.is_member(raft.id) && !raft.configuration.is_voter(raft.id)
     }
 
-    /// True if this member is a standby: a learner that serves clients, and is not waiting for a promotion.
-    pub(crate) fn is_standby(&self) -> bool {
-        let raft = self.raft.borrow();
-        quorate::managed::is_standby(&raft.configuration, raft.id)
-    }
-
-    /// True if this member votes, and the change that gave it its vote has ended. Until then the cluster also needs a
-    /// majority of the old voters. A new member that has not seen its own addition yet is neither learner nor voter.
-    pub(crate) fn is_established_voter(&self) -> bool {
-        let raft = self.raft.borrow();
-        let members = &raft.configuration;
-        // In a switchover, all old voters stay as learners. The new ones were already serving, and must remain ready.
-        let is_switchover = members
-            .pending()
-            .is_some_and(|target| target.learners().is_superset(members.outgoing()));
-        let is_joining = members.is_joint() && !members.outgoing().contains(&raft.id) && !is_switchover;
-        members.is_voter(raft.id) && !is_joining
-    }
-
     /// The configuration of the member.
     pub(crate) fn config(&self) -> &ServerConfig {
         &self.config

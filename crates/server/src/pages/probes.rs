@@ -15,6 +15,8 @@ use axum::extract::{Query as UrlQuery, State};
 use axum::response::Response;
 use axum::routing::any;
 use http::StatusCode;
+use quorate::managed::is_standby;
+use quorate::{Configuration, NodeId};
 use quorate_etcd_api::EtcdError;
 use quorate_kv::{Alarm, AlarmKind};
 use serde::Deserialize;
@@ -294,10 +296,66 @@ impl Check {
                 read.transpose().map(drop).map_err(CheckError::Read)
             }
             Check::LinearizableRead => check_progress(node).await.map_err(CheckError::Read),
-            Check::NonLearner if node.is_standby() || node.is_established_voter() => Ok(()),
-            Check::NonLearner => Err(CheckError::Learner),
+            Check::NonLearner => {
+                let raft = node.raft();
+                check_non_learner(&raft.configuration, raft.id)
+            }
         }
     }
 }
 
+/// Accepts a standby, and a voter once the change that gave it its vote has ended. Until then the cluster also needs a
+/// majority of the old voters. A new member that has not seen its own addition yet is neither learner nor voter.
+fn check_non_learner(members: &Configuration, id: NodeId) -> Result<(), CheckError> {
+    // In a switchover, all old voters stay as learners. The new ones were already serving, and must remain ready.
+    let is_switchover = members
+        .pending()
+        .is_some_and(|target| target.learners().is_superset(members.outgoing()));
+    let is_joining = members.is_joint() && !members.outgoing().contains(&id) && !is_switchover;
+    let is_established_voter = members.is_voter(id) && !is_joining;
+    if is_established_voter || is_standby(members, id) {
+        Ok(())
+    } else {
+        Err(CheckError::Learner)
+    }
+}
+
 const NO_LEADER: &str = "RAFT NO LEADER";
+
+#[cfg(test)]
+mod tests {
+    use quorate::{MemberInfo, Target};
+
+    use super::*;
+
+    fn target(voters: &[u64], learners: &[u64]) -> Target {
+        let member = |id: &u64| (NodeId(*id), MemberInfo::default());
+        Target::new(voters.iter().map(member), learners.iter().map(member)).unwrap()
+    }
+
+    /// Returns those of the nodes 1 to 4 that pass the check.
+    fn ready_nodes(members: &Configuration) -> Vec<u64> {
+        Vec::from_iter((1..=4).filter(|id| check_non_learner(members, NodeId(*id)).is_ok()))
+    }
+
+    #[test]
+    fn replacement_is_ready_only_after_its_membership_change_has_ended() {
+        assert!(ready_nodes(&Configuration::unknown()).is_empty());
+
+        let target = target(&[1, 2, 4], &[]);
+        let before_addition = Configuration::new([1, 2, 3].map(NodeId), []).unwrap();
+        let catching_up = before_addition.with_learning_voters(&target);
+        let joint = catching_up.enter(&target);
+        for members in [&before_addition, &catching_up, &joint] {
+            assert_eq!(ready_nodes(members), [1, 2, 3], "{members}");
+        }
+        assert_eq!(ready_nodes(&joint.leave()), [1, 2, 4]);
+    }
+
+    #[test]
+    fn both_sites_are_ready_during_a_switchover() {
+        let before = Configuration::new([1, 2].map(NodeId), [3, 4].map(NodeId)).unwrap();
+        let joint = before.enter(&target(&[3, 4], &[1, 2]));
+        assert_eq!(ready_nodes(&joint), [1, 2, 3, 4]);
+    }
+}
