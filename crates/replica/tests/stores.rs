@@ -7,13 +7,14 @@
 mod sqlite;
 
 use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::backup::Entries;
 use quorate::machine::{Machine, RestoreError};
 use quorate::store::{Durability, Store};
-use quorate::{Config, Context, ReplicaOf, StateMachine, Typed};
+use quorate::{Config, Context, Index, ReplicaOf, StateMachine, Typed};
 use quorate_sim::{Random, Simulation};
 use serde::{Deserialize, Serialize};
 
@@ -259,6 +260,64 @@ async fn a_store_that_does_not_fit_its_log_is_refused_and_left_untouched() {
     let full = "PRAGMA max_page_count = 1; INSERT INTO items VALUES (9, zeroblob(99999))";
     let failure = start(3).unwrap().propose(full.to_owned()).await.unwrap_err();
     assert_says(failure, &["the embedded store failed", "full"]);
+}
+
+/// Rewrites a store's mark as if the entries after `logged` had been applied before the member's own log synced them.
+fn set_logged_index(folder: &Path, logged: Index) {
+    // The field follows the magic number, the owner, and the index and term of the applied entry.
+    const OFFSET: usize = 8 + 16 + 8 + 8;
+
+    let mut store = Sqlite::default();
+    store.open(folder).unwrap();
+    let mut mark = store.mark().unwrap().unwrap();
+    let (fields, checksum) = mark.split_last_chunk_mut().unwrap();
+    fields[OFFSET..OFFSET + 8].copy_from_slice(&logged.0.to_le_bytes());
+    *checksum = crc32c::crc32c(fields).to_le_bytes();
+    store.commit(&mark, Durability::Synced).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_stops_if_a_committed_entry_conflicts_with_its_store() {
+    let fixture = cluster(1, |config| config);
+    let original = fixture.data_dir(1);
+    let rolled_back = fixture.data_dir(2);
+    let start = |data_dir: &Path| fixture.config(1).data_dir(data_dir).start::<Sql>().unwrap();
+    let write_and_stop = async |data_dir: &Path, names| {
+        let node = start(data_dir);
+        write(&node, names).await;
+        let last = node.status().await.unwrap().last;
+        node.shutdown().await;
+        last
+    };
+
+    let common = write_and_stop(&original, 0..1).await;
+    quorate_wal::copy_folder(&original, &rolled_back).unwrap();
+    let lost = write_and_stop(&original, 1..100).await;
+    // The next election in the older copy must begin a later term than that of the lost entries.
+    while write_and_stop(&rolled_back, 0..1).await.term < lost.term {}
+
+    let store = rolled_back.join("quorate-store");
+    fs::remove_dir_all(&store).unwrap();
+    quorate_wal::copy_folder(&original.join("quorate-store"), &store).unwrap();
+    set_logged_index(&store, common.index);
+
+    let node = start(&rolled_back);
+    let reason = eventually("the member stops", || async { node.failure() }).await;
+    assert_says(
+        reason,
+        &[
+            "conflicts with the cluster's committed entry",
+            "replace the member",
+        ],
+    );
+    assert!(node.read(()).await.is_err());
+    node.shutdown().await;
+
+    let db = rusqlite::Connection::open(store.join("state.db")).unwrap();
+    let rows: i64 = db
+        .query_row("SELECT count(*) FROM items", [], |row| row.get(0))
+        .unwrap();
+    assert_eq!(rows, 100, "the store has the only copy of the lost writes");
 }
 
 #[tokio::test(flavor = "multi_thread")]
