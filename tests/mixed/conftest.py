@@ -26,12 +26,13 @@ def start_mixed(cluster: Cluster, binaries: dict[str, Path]) -> Callable[..., li
     changes its membership.
     """
 
-    def start(*versions: str, flags: Sequence[str] = ()) -> list[Node]:
+    def start(*versions: str, flags: Sequence[str] = (), wrapper: Callable[[Node], list[str]] | None = None) -> list[Node]:
         cluster.is_managed = False
         nodes = cluster.enlist(f"m{number}" for number, _ in enumerate(versions, 1))
         for node, version in zip(nodes, versions, strict=True):
             node.binary = binaries[version]
             node.flags = list(flags)
+            node.wrapper = wrapper(node) if wrapper else []
 
         cluster.start_all()
         cluster.settle()

@@ -1,0 +1,79 @@
+"""The leader's stall probe, with followers of the previous release."""
+
+import fcntl
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+
+import pytest
+from launcher import Cluster, Node
+from writer import Writer
+
+STEP_DOWN_REASON = "stalled disk"
+# Several election timeouts. A correct leader stays for a shared stall of any length.
+SHARED_STALL_SECONDS = 4
+
+
+@pytest.fixture
+def stall_wrapper(workdir: Path) -> Callable[[Node], list[str]]:
+    """Returns the command prefix that a member needs for `stalled_disks`."""
+    library = workdir / "stall_syncs.so"
+    source = Path(__file__).parents[1] / "e2e" / "stall_syncs.c"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
+    return lambda node: ["env", f"LD_PRELOAD={library}", f"STALL_FILE={node.folder / 'stall'}"]
+
+
+@contextmanager
+def stalled_disks(*nodes: Node) -> Iterator[None]:
+    """Blocks the syncs of these members. The library creates the files, so this fails if it has no effect."""
+    with ExitStack() as files:
+        for node in nodes:
+            fcntl.flock(files.enter_context((node.folder / "stall").open()), fcntl.LOCK_EX)
+        yield
+
+
+def is_leader(node: Node) -> bool:
+    status = node.status()
+    return bool(status.get("leader") == status["header"]["member_id"])
+
+
+@pytest.mark.parametrize("versions", [("new", "old", "old"), ("new", "new", "old")], ids="-".join)
+def test_stalled_leader_steps_down_only_after_the_other_disks_recover(
+    cluster: Cluster,
+    writer: Writer,
+    start_mixed: Callable[..., list[Node]],
+    stall_wrapper: Callable[[Node], list[str]],
+    versions: tuple[str, ...],
+) -> None:
+    leader, *followers = start_mixed(*versions, wrapper=stall_wrapper)
+
+    def write(node: Node) -> None:
+        key = f"small/{len(writer.acknowledged)}"
+        cluster.wait(f"a write through {node.name}", partial(writer.put, node, key, b"value"))
+
+    def attempt() -> bool:
+        """Returns false if the leader changes early. On a busy machine, that can happen before all disks stall."""
+        cluster.transfer_leadership(leader)
+        write(leader)
+        term = leader.status()["raftTerm"]
+        with stalled_disks(leader):
+            # The followers acknowledge the whole log before they stall too, so only a probe reveals their stall.
+            write(followers[0])
+            with stalled_disks(*followers):
+                cluster.pause(SHARED_STALL_SECONDS)
+                if not is_leader(leader) or leader.status()["raftTerm"] != term:
+                    return False
+                log_start = len(leader.log())
+
+            # The probe needs the acknowledgments of both followers, because the leader cannot sync it.
+            cluster.wait("a successor", lambda: any(map(is_leader, followers)))
+            for node in followers:
+                write(node)
+            return STEP_DOWN_REASON in leader.log()[log_start:]
+
+    cluster.wait("the leader to outlast a shared stall, and then to step down because of its disk", attempt)
+    for node in cluster.listed:
+        write(node)
+        writer.verify(node)
