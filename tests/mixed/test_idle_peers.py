@@ -1,6 +1,7 @@
 """Idle members send fewer health reports and receipts than release 0.2.1, which must not take that for a failure."""
 
 import json
+import re
 from collections.abc import Callable
 
 import pytest
@@ -8,6 +9,8 @@ from launcher import Cluster, Node
 
 # Pings are four seconds apart, so these take longer than the health timeout and the timeout for a stalled connection.
 PINGS_PER_PEER = 4
+# The last three phrases are those of release 0.2.1.
+PEER_FAILURE = re.compile("is unreachable|partition|cut off|cut link|does not hear")
 
 
 def total(node: Node, metric: str) -> float:
@@ -21,10 +24,7 @@ def state(node: Node) -> str:
 
 def failures(node: Node) -> tuple[float, int]:
     """The number of lost connections, and of log messages about unreachable or partitioned peers."""
-    log = node.log()
-    return total(node, "etcd_network_disconnected_peers"), log.count(
-        "is unreachable"
-    ) + log.count("partition")
+    return total(node, "etcd_network_disconnected_peers"), len(PEER_FAILURE.findall(node.log()))
 
 
 @pytest.mark.parametrize("leader", ["old", "new"])
