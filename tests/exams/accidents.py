@@ -51,16 +51,6 @@ class Site(Cluster):
         # The intended leader and a slow follower must be eligible for crashes, so neither is listed first.
         self.write_file(reversed(self.nodes))
 
-    def restore_intended_leader(self) -> None:
-        intended = self.nodes[0]
-
-        def transfer() -> bool:
-            if (leader := self.leader()) is not intended:
-                leader.call("maintenance/transfer-leadership", {"targetID": intended.status()["header"]["member_id"]})
-            return True
-
-        self.wait(f"a leadership transfer to {intended.name}", transfer)
-
     def start(self, node: Node) -> None:
         *emulator, program = next(self.programs[node.name])
         self.binary, node.wrapper = Path(program), [*self.hosts[node.name].wrapper(), *emulator]

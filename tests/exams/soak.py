@@ -105,7 +105,7 @@ def examine(site: Site, options: argparse.Namespace) -> Iterator[str]:
         for accident in itertools.islice(accidents, options.minutes or len(kinds)):
             end = time.monotonic() + (60 if options.minutes else 0)
             if options.condition:
-                site.restore_intended_leader()
+                site.transfer_leadership(site.nodes[0])
                 site.pause(2)
             print(accident.__name__.replace("_", " "), flush=True)
             accident(site)
