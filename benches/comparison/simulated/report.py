@@ -62,6 +62,7 @@ SUMMARY = {
         Row("… relative to plain TCP", "catch-up", "seconds", "tcp_seconds"),
         Row("Leader changes (new terms) in stalls of all disks", "stalls", "new_terms"),
         Row("… number of stalls", "stalls", "stalls"),
+        Row("… leases that expired despite keep-alives", "stalls", "expired_leases"),
         Row("Disk writes per member, idle (MB/h)", "idle-cost", "disk_mb_per_hour"),
         Row("Disk writes per member, 30 leases kept alive (MB/h)", "lease-cost", "disk_mb_per_hour"),
         Row("Network traffic between all members, idle (MB/h)", "idle-cost", "network_mb_per_hour"),
