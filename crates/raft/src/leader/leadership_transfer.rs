@@ -114,8 +114,12 @@ impl Leader {
         });
         match self.handover.take().map(|handover| handover.cause) {
             // The successor's disk may have stalled too, and then no member could win an election. A leader that
-            // stays still confirms reads, and hands over as soon as a voter keeps up.
-            Some(Cause::StepsDown(StepDown::StalledDisk) | Cause::Preference) | None => Next::Stay,
+            // stays still confirms reads, and hands over once a new probe has committed.
+            Some(Cause::StepsDown(StepDown::StalledDisk)) => {
+                self.stall_probe.end();
+                Next::Stay
+            }
+            Some(Cause::Preference) | None => Next::Stay,
             Some(Cause::StepsDown(reason)) => Next::StepDown(reason),
         }
     }

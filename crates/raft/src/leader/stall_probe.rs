@@ -14,12 +14,12 @@ use crate::types::Index;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct StallProbe {
     index: Index,
-    /// The ticks since the probe was committed. `None` if the leader's disk has responded since it was appended.
+    /// The ticks since the probe was committed. `None` once its result is outdated.
     committed_ticks: Option<u32>,
 }
 
 impl StallProbe {
-    /// The leader's disk has responded, so the next stall needs a new probe.
+    /// Discards the result, because the leader's disk has responded or a transfer has failed.
     pub(super) fn end(&mut self) {
         self.committed_ticks = None;
     }
