@@ -205,16 +205,14 @@ impl Place {
     }
 }
 
-/// Reads records from arbitrary locations and returns them in the order of `handles`. Prefetch hints for all records
-/// are issued first, in file order, so that the disk can read them concurrently.
+/// Reads records from arbitrary locations and returns them in the order of `handles`. As soon as one record is not
+/// in the page cache, the remaining ones are prefetched in file order, so that the disk can read them concurrently.
 ///
 /// Records are decompressed lazily as the iterator advances.
 pub fn read_scattered(handles: &[Place]) -> impl Iterator<Item = (Position, Result<Bytes, ReadError>)> {
-    let reading = Reading::of(handles.to_vec());
+    let mut reading = Reading::of(handles.to_vec());
     // A single one is read at once anyway.
-    if reading.runs.len() > 1 {
-        reading.runs.iter().for_each(Run::will_need);
-    }
+    reading.prefetches_on_miss = reading.runs.len() > 1;
     reading
 }
 
@@ -223,6 +221,8 @@ pub(crate) struct Reading {
     /// The handles that are left, each with the number of its run and its offset in that.
     handles: std::vec::IntoIter<(Place, usize, usize)>,
     runs: Vec<Run>,
+    /// True until the first cache miss. Hints for cached records would double the number of system calls.
+    prefetches_on_miss: bool,
 }
 
 /// Records that lie side by side.
@@ -231,6 +231,8 @@ struct Run {
     length: usize,
     /// Their stored bytes, once they were read. `Some(None)` if that has failed.
     bytes: Option<Option<Vec<u8>>>,
+    /// The number of its records that have not been returned yet.
+    remaining: usize,
 }
 
 impl Reading {
@@ -251,15 +253,27 @@ impl Reading {
                     first: handle.clone(),
                     length: 0,
                     bytes: None,
+                    remaining: 0,
                 });
             }
             let run = runs.len() - 1;
             let length = handle.stored_length();
             (located[at].1, located[at].2) = (run, runs[run].length);
             runs[run].length += length;
+            runs[run].remaining += 1;
         }
-        let handles = located.into_iter();
-        Reading { handles, runs }
+        Reading {
+            handles: located.into_iter(),
+            runs,
+            prefetches_on_miss: false,
+        }
+    }
+
+    fn prefetch_remaining(&mut self) {
+        self.prefetches_on_miss = false;
+        for run in self.runs.iter().filter(|run| run.remaining > 0) {
+            run.first.will_need_bytes(run.length);
+        }
     }
 }
 
@@ -268,6 +282,9 @@ impl Iterator for Reading {
 
     fn next(&mut self) -> Option<Self::Item> {
         let (handle, run, start) = self.handles.next()?;
+        if self.prefetches_on_miss && !self.runs[run].load_from_cache() {
+            self.prefetch_remaining();
+        }
         let record = match (&handle.location, self.runs[run].bytes()) {
             (Location::File { segment, offset, .. }, Some(bytes)) => segment
                 .unpack(
@@ -279,16 +296,36 @@ impl Iterator for Reading {
             // Alone, or after an error, which may be that of another record.
             (Location::File { .. } | Location::Memory(_), _) => handle.read(),
         };
+        self.runs[run].finish_record();
         Some((handle.position, record))
     }
 }
 
 impl Run {
-    fn will_need(&self) {
-        self.first.will_need_bytes(self.length);
+    /// Loads the stored bytes from the page cache. Returns false if reading the records would wait for the disk.
+    fn load_from_cache(&mut self) -> bool {
+        if self.bytes.is_none()
+            && let Location::File { segment, offset, .. } = &self.first.location
+            && let Some(file) = &segment.file
+        {
+            let mut bytes = vec![0; self.length];
+            if !file.read_cached(*offset, &mut bytes) {
+                return false;
+            }
+            self.bytes = Some(Some(bytes));
+        }
+        true
     }
 
-    /// The stored bytes, if there are several records and the disk can read them.
+    /// Frees the stored bytes after the last record.
+    fn finish_record(&mut self) {
+        self.remaining -= 1;
+        if self.remaining == 0 {
+            self.bytes = None;
+        }
+    }
+
+    /// The stored bytes, if they were cached, or if there are several records and the disk can read them.
     fn bytes(&mut self) -> Option<&[u8]> {
         let read = || match &self.first.location {
             Location::File {

@@ -13,4 +13,5 @@ mod golden;
 mod hooked_disk;
 mod mangled;
 mod os_disk;
+mod page_cache;
 mod twin;

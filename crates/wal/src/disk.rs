@@ -95,6 +95,12 @@ pub trait DiskFile: Send + Sync {
     /// Reads from `offset` until `buf` is full. Returns less than `buf.len()` only at the end of the file.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
 
+    /// Fills `buf` from `offset` if that is possible without waiting for the disk. Otherwise returns false and leaves
+    /// arbitrary bytes in `buf`. The caller then uses [`read_at`](Self::read_at), which also reports any error.
+    fn read_cached(&self, _offset: u64, _buf: &mut [u8]) -> bool {
+        false
+    }
+
     /// Says that these bytes will be read soon. The disk may begin to fetch them; nothing else changes.
     fn will_need(&self, _offset: u64, _len: u64) {}
 

@@ -255,6 +255,19 @@ impl DiskFile for OsFile {
     }
 
     #[cfg(target_os = "linux")]
+    fn read_cached(&self, offset: u64, buf: &mut [u8]) -> bool {
+        use rustix::io::{ReadWriteFlags, preadv2};
+
+        let Ok(file) = self.0.file(Access::Read) else {
+            return false;
+        };
+        let length = buf.len();
+        // The call also fails if the kernel or the file system does not support the flag.
+        let buffers = &mut [io::IoSliceMut::new(buf)];
+        preadv2(&file, buffers, offset, ReadWriteFlags::NOWAIT) == Ok(length)
+    }
+
+    #[cfg(target_os = "linux")]
     fn will_need(&self, offset: u64, len: u64) {
         // Advice that is not taken changes nothing but the time of the read.
         if let Ok(file) = self.0.file(Access::Read) {

@@ -57,6 +57,7 @@ fn a_file_is_made_read_and_cut_as_the_trait_says() {
     let mut buf = [9; 5];
     assert_eq!(file.read_at(9_997, &mut buf).unwrap(), 3);
     assert_eq!(buf, [0, b'a', b'b', 9, 9]);
+    assert!(!file.read_cached(9_997, &mut buf), "a short read is a miss");
     file.set_len(5).unwrap();
     file.allocate(0).unwrap();
     assert_eq!(file.len().unwrap(), 0);

@@ -154,6 +154,10 @@ impl DiskFile for WatchedFile {
         self.file.prefer_open();
     }
 
+    fn read_cached(&self, offset: u64, buf: &mut [u8]) -> bool {
+        self.file.read_cached(offset, buf)
+    }
+
     fn will_need(&self, offset: u64, len: u64) {
         self.file.will_need(offset, len);
     }

@@ -157,6 +157,10 @@ impl DiskFile for GuardedFile {
         self.open.read().read_at(offset, buf)
     }
 
+    fn read_cached(&self, offset: u64, buf: &mut [u8]) -> bool {
+        self.open.read().read_cached(offset, buf)
+    }
+
     fn will_need(&self, offset: u64, len: u64) {
         self.open.read().will_need(offset, len);
     }
