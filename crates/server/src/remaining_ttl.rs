@@ -3,17 +3,19 @@
 //! A member that has restarted or lagged knows only an upper bound, so it reports the minimum over all members. That
 //! is no more than the leader honors. It is no less than the client was promised, because every timer covers that.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::join_all;
+use parking_lot::Mutex;
 use quorate::NodeId;
 use quorate::unanimity::full_members;
 use quorate_etcd_api::EtcdError;
 use quorate_kv::{Feature, LeaseId};
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use crate::keyspace::machine::Query;
@@ -23,12 +25,15 @@ use crate::peer_requests::ask;
 /// Asks the other members for the remaining TTLs of leases.
 pub(crate) struct PeerTtls {
     permits: Semaphore,
+    /// The followers that have recently timed out. Waiting for them in every request would limit the request rate.
+    skipped_until: Mutex<BTreeMap<NodeId, Duration>>,
 }
 
 impl PeerTtls {
     pub(crate) fn new() -> Self {
         Self {
             permits: Semaphore::new(MAX_CONCURRENT),
+            skipped_until: Mutex::default(),
         }
     }
 
@@ -38,32 +43,54 @@ impl PeerTtls {
         if node.shared().migration.is_fenced() {
             return Ok(own_secs);
         }
-        let permit = timeout(QUEUE_TIMEOUT, self.permits.acquire()).await;
-        let _permit = permit.map_err(|_elapsed| EtcdError::Timeout)?;
+        // Retries hide a failover from the client, as for other reads.
+        let retrying = async {
+            let _permit = self.permits.acquire().await;
+            loop {
+                if let Some(secs) = self.try_minimum(node, id, own_secs).await {
+                    return secs;
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        let result = timeout(TOTAL_TIMEOUT, retrying).await;
+        result.map_err(|_elapsed| EtcdError::Timeout.into())
+    }
 
-        let raft = node.raft_now().await?;
-        let leader = raft.leader.ok_or(EtcdError::NoLeader)?;
+    /// Returns `None` if there is no leader, or if it does not respond.
+    async fn try_minimum(&self, node: &Arc<Node>, id: LeaseId, own_secs: i64) -> Option<i64> {
+        let raft = node.raft_now().await.ok()?;
+        let leader = raft.leader?;
         // Earlier releases do not know the request.
         let outdated = node.started_members_without(Feature::BoundedLeaseTime);
         let mut peers = full_members(&raft.configuration);
         peers.retain(|peer| *peer != raft.id && !outdated.contains(peer));
 
-        let responses = peers.into_iter().map(|peer| async move {
-            let secs = secs_left_on(node, peer, id);
+        let requests = peers.into_iter().map(|peer| async move {
             if peer == leader {
-                secs.await.ok_or(EtcdError::Timeout)
+                secs_left_on(node, peer, id).await
             } else {
-                Ok(timeout(FOLLOWER_TIMEOUT, secs)
-                    .await
-                    .ok()
-                    .flatten()
-                    .unwrap_or(own_secs))
+                Some(self.ask_follower(node, peer, id).await.unwrap_or(own_secs))
             }
         });
-        Ok(try_join_all(responses)
-            .await?
-            .into_iter()
-            .fold(own_secs, i64::min))
+        let mut minimum = own_secs;
+        for response in join_all(requests).await {
+            minimum = minimum.min(response?);
+        }
+        Some(minimum)
+    }
+
+    async fn ask_follower(&self, node: &Arc<Node>, peer: NodeId, id: LeaseId) -> Option<i64> {
+        let now = node.shared().now();
+        self.skipped_until.lock().retain(|_, until| now < *until);
+        if self.skipped_until.lock().contains_key(&peer) {
+            return None;
+        }
+        let response = timeout(FOLLOWER_TIMEOUT, secs_left_on(node, peer, id)).await;
+        if response.is_err() {
+            self.skipped_until.lock().insert(peer, now + SKIP_TIME);
+        }
+        response.ok().flatten()
     }
 }
 
@@ -96,9 +123,11 @@ fn decode(message: &[u8]) -> Option<i64> {
 const PREFIX: &[u8] = b"ttl";
 /// Below the transport's limit on pending requests to a peer, which renewals and reports share.
 const MAX_CONCURRENT: usize = 4;
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(7);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A follower's timer matters only after a failover, so an unreachable follower must not fail the request.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(500);
+const SKIP_TIME: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {

@@ -180,6 +180,11 @@ async fn a_restarted_follower_reports_no_more_time_than_the_leader() {
         (1..=honored).contains(&reported),
         "the follower reports {reported} s, and the leader {honored} s"
     );
+
+    // An unreachable follower does not fail the request.
+    cluster.stop((leader + 2) % 3).await;
+    let reported = cluster.client(follower).time_to_live(id).await.ttl;
+    assert!((1..=honored).contains(&reported), "{reported} s");
 }
 
 async fn check_restart_of_all(snapshot_count: u64) {
