@@ -28,7 +28,7 @@ Restore each member on its own machine before you start any member. All flags,
 including --revision, must be identical on every member, except for --name,
 --initial-advertise-peer-urls and --data-dir.
 
-In a managed cluster (one that uses --members-file), restore only one member
+In a managed cluster (--cluster-file or --members-file), restore only one member
 and omit --initial-cluster. The other members join the restored member
 automatically.
 

@@ -24,7 +24,7 @@ must be identical on every member, except for --name,
 --initial-advertise-peer-urls and --data-dir. A restore creates a new cluster,
 which members of the old cluster cannot join.
 
-In a managed cluster (one that uses --members-file), restore only one member
+In a managed cluster (--cluster-file or --members-file), restore only one member
 and omit --initial-cluster. The other members join the restored member
 automatically.";
 

@@ -37,7 +37,7 @@ enum EndpointCommand {
     /// Show each endpoint's member ID, version, database size, leader status, and Raft term and index
     #[command(after_help = "Example:\n  quorate ctl endpoint status --cluster -w table")]
     Status(args::Ignored),
-    /// Show the hash of each endpoint's key-value history, to check that members are consistent
+    /// Show the hash of each endpoint's keys and values, to check that members are consistent
     #[command(after_help = "Example:\n  quorate ctl endpoint hashkv --cluster")]
     Hashkv {
         /// Ignored

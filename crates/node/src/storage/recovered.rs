@@ -43,7 +43,7 @@ pub(super) fn recover(
 ) -> Result<(Stored, Index), StorageError> {
     let (mut hard_state, committed) = state_of(log)?;
     if hard_state.term < snapshot.id.term {
-        // The received snapshot became durable before its term did. No vote was given in that term.
+        // The snapshot became durable before its term did. No vote was given in that term.
         hard_state = HardState {
             term: snapshot.id.term,
             vote: None,

@@ -12,7 +12,7 @@
 //! | K = B, terms differ | refused: both are committed, and they contradict each other |
 //! | B < K <= L, the log's entry at K is of the snapshot's term | the log is used |
 //! | B < K <= L, it is of another term | the log is reset: it was never committed (paper, figure 13, rule 7) |
-//! | L < K | the log is reset to K: the snapshot was received, and the crash came before the reset |
+//! | L < K | the log is reset to K: the snapshot became durable before the entries or the reset |
 //!
 //! A snapshot that has another entry where the log has a committed one is not looked at: see [`lacks_committed`].
 
