@@ -254,7 +254,7 @@ impl NewTermMessage {
 }
 
 /// True if only a leader sends this message.
-fn speaks_as_leader(message: &Message) -> bool {
+pub(crate) fn speaks_as_leader(message: &Message) -> bool {
     matches!(
         message,
         Message::AppendEntries(_) | Message::Heartbeat(_) | Message::Commit(_) | Message::InstallSnapshot(_)

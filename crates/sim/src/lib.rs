@@ -39,6 +39,7 @@
 
 #![forbid(unsafe_code)]
 
+mod campaign_deadline;
 mod clients;
 mod clock;
 mod cut;
@@ -64,6 +65,7 @@ mod network;
 mod ports;
 #[cfg_attr(not(api_check), doc(hidden))]
 pub mod profile;
+mod read_quorum;
 mod registers;
 mod replicated;
 mod requirement;

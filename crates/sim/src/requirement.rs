@@ -146,7 +146,7 @@ fn invariant_sentence(invariant: Invariant) -> &'static str {
         }
         Invariant::Progress => {
             "after fault injection ends, the cluster must elect a leader, respond to every request and \
-             converge to the same state on all nodes"
+             converge to the same state on all nodes; at any time, a voter without a leader must campaign"
         }
         Invariant::FalseProgress => {
             "a cluster that has permanently lost quorum must not have a working leader, commit entries or \

@@ -34,6 +34,7 @@ use quorate_raft::{
 use quorate_wal::locks::Mutex;
 use quorate_wal::{Disk, DiskOp, MemDisk};
 
+use crate::campaign_deadline::CampaignDeadline;
 use crate::clients::outcomes::Outcomes;
 use crate::clock::Clock;
 use crate::disruption::DisruptionCheck;
@@ -42,6 +43,7 @@ use crate::keyspace::Rescue;
 use crate::marks::Mark;
 use crate::ports::{Caller, DriverOutputs, Input, LogJob, Outbox, SimDriver, Task};
 use crate::profile::NodeProfile;
+use crate::read_quorum::ReadQuorumCheck;
 use crate::replicated::Replicated;
 use crate::rng::{Chance, Rng, Stream};
 use crate::schedule::Time;
@@ -142,7 +144,11 @@ pub(crate) struct Process {
     /// The inputs that wait for the loop's next turn.
     pub(crate) inbox: Vec<Input>,
     view: View,
+    /// The configuration that the core announced last.
+    members: Option<Arc<Configuration>>,
     disruption: DisruptionCheck,
+    campaign_deadline: CampaignDeadline,
+    read_quorum: ReadQuorumCheck,
     pub(crate) admission: Admission,
     /// The record of its start, and of a leader that it has refused.
     pub(crate) progress: ProgressFile,
@@ -281,7 +287,8 @@ impl Server {
         if self.learns_timeout {
             disruption.allow_suspicion(profile.heartbeat_ticks);
         }
-        self.process = Some(Process::new(member, disruption));
+        let campaign_deadline = CampaignDeadline::new(self.kind, profile.election_ticks);
+        self.process = Some(Process::new(member, disruption, campaign_deadline));
         Ok(())
     }
 
@@ -514,7 +521,11 @@ impl ApplySide {
 }
 
 impl Process {
-    fn new(member: Member<Replicated, Caller>, disruption: DisruptionCheck) -> Self {
+    fn new(
+        member: Member<Replicated, Caller>,
+        disruption: DisruptionCheck,
+        campaign_deadline: CampaignDeadline,
+    ) -> Self {
         let Member { node, storage, .. } = member;
         let outbox = Outbox::default();
         let view = node.view();
@@ -542,7 +553,10 @@ impl Process {
             health: None,
             inbox: Vec::new(),
             view,
+            members: None,
             disruption,
+            campaign_deadline,
+            read_quorum: ReadQuorumCheck::default(),
             outcomes: Outcomes::default(),
             steps: 0,
             since_upkeep: None,
@@ -558,16 +572,31 @@ impl Process {
         for input in self.inbox.drain(..) {
             self.disruption.given(&self.view, &input);
             self.outcomes.given(&input);
+            self.campaign_deadline.given(&input);
+            self.read_quorum.given(&input);
             self.driver.handle(input);
         }
         self.driver.flush();
         self.check();
         let collected = self.driver.ports_mut().take();
-        let kept = self
-            .disruption
-            .turned(&self.view, &collected.step)
-            .and_then(|()| self.outcomes.turned(&self.view, &collected));
+        let kept = self.check_outputs(&collected);
         (collected, kept)
+    }
+
+    /// Runs the checks that compare the outputs of a turn with the inputs of this process.
+    fn check_outputs(&mut self, outputs: &DriverOutputs) -> Result<(), Violation> {
+        let stable_members = if outputs.members.is_some() {
+            self.members.clone_from(&outputs.members);
+            None
+        } else {
+            self.members.as_deref()
+        };
+        let step = &outputs.step;
+        self.disruption.turned(&self.view, step)?;
+        self.outcomes.turned(&self.view, outputs)?;
+        self.read_quorum.turned(&self.view, stable_members, &step.sends)?;
+        self.campaign_deadline
+            .turned(self.driver.node(), stable_members, step)
     }
 
     /// True if clients may read its state as it is.

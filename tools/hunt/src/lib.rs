@@ -68,16 +68,19 @@ pub fn hunt(mutant: Mutant, seeds: Range<u64>) -> Hunt {
     hunt
 }
 
-/// Searches the exhaustive model for a bug in the confirmation of reads, or for one that needs a leader to come back
-/// while a log is fetched, which random runs seldom reach. Returns `None` for all other bugs.
+/// Searches the exhaustive model for a stale read that `mutant` causes.
+#[must_use]
+pub fn hunt_stale_read(mutant: Mutant) -> Option<Counterexample> {
+    let _switch = Switch::on(mutant);
+    Bounds::of_reads()
+        .iter()
+        .find_map(|(bounds, reads)| explore_reads(bounds, *reads).counterexample)
+}
+
+/// Searches the exhaustive model for a bug that needs a leader to come back while a log is fetched, which random runs
+/// seldom reach. Returns `None` for all other bugs.
 #[must_use]
 pub fn hunt_in_model(mutant: Mutant) -> Option<Counterexample> {
-    if [Mutant::M55, Mutant::M57, Mutant::M205].contains(&mutant) {
-        let _switch = Switch::on(mutant);
-        return Bounds::of_reads()
-            .iter()
-            .find_map(|(bounds, reads)| explore_reads(bounds, *reads).counterexample);
-    }
     let starts = [
         (Mutant::M83, Start::AnswerWaits),
         (Mutant::M84, Start::LogToFetch),

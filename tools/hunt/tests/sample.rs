@@ -3,7 +3,7 @@
 //!
 //! A panic of the code under test is a finding here, so its output is expected.
 
-use quorate_hunt::{hunt, hunt_in_machine, hunt_in_model};
+use quorate_hunt::{hunt, hunt_in_machine, hunt_in_model, hunt_stale_read};
 use quorate_mutants::{Area, Mutant};
 
 fn check_caught(mutant: Mutant) {
@@ -83,6 +83,9 @@ sample! {
     mixed_directories_are_found M172;
     restarted_replacements_are_found M177;
     expiry_of_young_copies_is_found M156;
+    follower_reads_without_a_quorum_are_found M204;
+    reads_confirmed_by_an_earlier_round_are_found M205;
+    endless_deferrals_are_found M207;
     assumed_logs_of_voters_are_found M208;
     needless_handovers_are_found M210;
     renewals_outside_a_window_are_found M212;
@@ -106,8 +109,9 @@ fn answers_about_a_replaced_log_are_found() {
 
 #[test]
 fn stale_reads_are_found_in_the_model() {
-    check_found_in_model(Mutant::M55);
-    check_found_in_model(Mutant::M205);
+    for mutant in [Mutant::M55, Mutant::M205] {
+        assert!(hunt_stale_read(mutant).is_some(), "missed: {}", mutant.what());
+    }
 }
 
 #[test]
