@@ -1,4 +1,7 @@
 //! Seeds of the profiles `healing`, `backup` and `recovery`.
+//!
+//! A seed replays a specific situation only until the protocol or the simulator changes. The comments describe what
+//! each seed once exposed. Its current run may not reach that situation, so it does not replace a direct test.
 
 use quorate_sim::{Marks, Options, Report, Scenario};
 
@@ -89,13 +92,13 @@ fn the_seeds_that_have_found_bugs_end_well() {
     }
 }
 
-/// In each seed, the backup moves to an empty copy, where a second cluster claims lineage 1.
+/// The backup moved to an empty copy, where a second cluster claimed lineage 1.
 #[test]
 fn relocation_does_not_mix_backups_of_two_clusters() {
-    // The operator's second copy is then due.
+    // The operator's second copy was then due.
     for seed in [1583, 3324, 3607] {
         run_in("backup", seed, 0);
     }
-    // A request to the old location is still in flight.
+    // A request to the old location was still in flight.
     run_in("backup", 2635, 0);
 }

@@ -1,4 +1,7 @@
 //! Fixed seeds: each must pass, and give the same run every time.
+//!
+//! A seed replays a specific situation only until the protocol or the simulator changes. The comments describe what
+//! each seed once exposed. Its current run may not reach that situation, so it does not replace a direct test.
 
 use std::time::Duration;
 
@@ -207,14 +210,16 @@ fn a_slow_election_and_a_slow_first_commit_count_as_one_wait() {
     check_scenario(Scenario::Limping, &[87_470, 3_009]);
 }
 
+/// To find a seed that reaches this situation, search for the planted bug M195.
 #[test]
 fn short_terms_that_commit_no_new_write_count_as_one_outage() {
     check_scenario(Scenario::Limping, &[1_343, 2_694]);
 }
 
+/// To find a seed that reaches this situation, search for the planted bug M194.
 #[test]
 fn an_idle_log_frees_its_compacted_files() {
-    check_scenario(Scenario::Filling, &[613, 2_062]);
+    check_scenario(Scenario::Filling, &[613, 1_397, 2_062]);
 }
 
 #[test]
