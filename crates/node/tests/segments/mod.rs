@@ -145,6 +145,23 @@ fn a_crash_on_the_way_back_to_an_old_release_loses_nothing() {
 }
 
 #[test]
+fn an_idle_member_removes_an_older_snapshot_that_contains_all_records() {
+    let member = Member::with(&HISTORY[..1]);
+    let disk: Arc<dyn Disk> = Arc::new(member.disk.clone());
+    disk.create_dir(Path::new("wal")).unwrap();
+    assert!(remove_segments::<Shelf>(&disk, GroupId(0)).unwrap());
+
+    let mut member = member.restart();
+    member.apply(HISTORY[2]).unwrap();
+    member.snapshot().unwrap();
+    let both = member.snapshots.ids().unwrap();
+    assert_eq!(both.len(), 2);
+
+    member.idle().unwrap();
+    assert_eq!(member.snapshots.ids().unwrap(), both[1..]);
+}
+
+#[test]
 fn a_snapshot_that_found_no_room_leaves_nothing_in_the_next() {
     let mut member = Member::with(&[]);
     member.apply(HISTORY[0]).unwrap();

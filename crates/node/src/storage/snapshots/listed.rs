@@ -106,10 +106,20 @@ impl Snapshots {
             Space::Plentiful
         };
         let much = garbage_worth_a_snapshot(load, space, bytes, segment, segments.usage().live_bytes);
-        if all.bytes_unused_by(&segments).saturating_sub(in_newest) >= much {
+        let in_older = all.bytes_unused_by(&segments).saturating_sub(in_newest);
+        if in_older + self.unlisted_bytes_before(newest, &records) >= much {
             self.make_room_for(newest)?;
         }
         Ok(in_newest >= much || segments.has_unlisted_repair())
+    }
+
+    /// The size of the older snapshots that contain their records, such as one from a release without segments.
+    /// Files that cannot be read are not counted, because the node does not depend on them.
+    fn unlisted_bytes_before(&self, newest: EntryId, records: &RecordStore) -> u64 {
+        let mut older = self.ids().unwrap_or_default();
+        older.retain(|id| id.index < newest.index && !records.holds.lock().contains_key(id));
+        let files = older.into_iter().filter_map(|id| self.file(id).ok());
+        files.map(|file| file.bytes()).sum()
     }
 
     pub(crate) fn list(&self, id: EntryId) -> Result<Option<SegmentList>, StorageError> {
