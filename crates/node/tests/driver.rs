@@ -18,6 +18,7 @@ use quorate_raft::{
 struct Notes {
     sent: Vec<Envelope>,
     writes: Vec<Write>,
+    committed: Vec<Index>,
     tasks: Vec<ApplyTask<&'static str, &'static str>>,
     failed: Vec<(&'static str, Failure)>,
     transfers: Vec<(&'static str, Result<(), Failure>)>,
@@ -31,6 +32,9 @@ impl Ports for Notes {
 
     fn send(&mut self, envelope: Envelope) {
         self.sent.push(envelope);
+    }
+    fn keep_committed(&mut self, index: Index) {
+        self.committed.push(index);
     }
     fn write(&mut self, write: Write) {
         self.writes.push(write);
@@ -187,6 +191,21 @@ fn a_proposer_goes_to_the_apply_side_with_its_entry_once_that_is_durable() {
     let proposers: Vec<(EntryId, &str)> = task.proposers.clone();
     assert_eq!(proposers, [(entries[0], "a"), (entries[1], "b")]);
     assert!(driver.ports().failed.is_empty());
+}
+
+/// This node may be the only one that knows of the commit, and it can exit as soon as it has answered the client.
+#[test]
+fn an_idle_node_stores_the_commit_index_without_waiting_for_a_tick_or_a_write() {
+    let mut driver = leader();
+    propose(&mut driver, "a");
+    driver.flush();
+    driver.ports_mut().committed.clear();
+
+    persist(&mut driver);
+    let ports = driver.ports();
+    let (answered, _) = ports.tasks[0].proposers[0];
+    assert_eq!(ports.committed, [answered.index]);
+    assert_eq!(ports.writes.len(), 1, "only the entry needs a sync");
 }
 
 #[test]

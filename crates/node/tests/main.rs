@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
 
+mod admission;
 mod apply;
 mod codec;
 mod driver;

@@ -16,7 +16,7 @@ use quorate_raft::{
     Configuration, Entry, EntryId, GroupId, HardState, Index, LogReadError, NodeId, Payload, Purpose,
     ReadLog, SnapshotMeta, Term, Write, WriteSeq,
 };
-use quorate_wal::{Disk, MemDisk, OpenMode};
+use quorate_wal::{Disk, DiskOp, MemDisk, OpenMode};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -231,6 +231,25 @@ fn a_snapshot_ahead_of_the_log_resets_it() {
         );
         assert_eq!(read(&storage, 1, 3), Err(LogReadError::Gone));
     }
+}
+
+#[test]
+fn the_log_is_reset_only_to_a_snapshot_whose_name_is_durable() {
+    // The process exits after it has renamed a received snapshot, and before it has synced the directory.
+    let (disk, storage) = with_entries(3);
+    let writer = storage.snapshots().create(&meta(9, 4)).unwrap();
+    disk.fail_nth(DiskOp::SyncDir, 1);
+    writer.finish().unwrap_err();
+    drop(storage);
+    disk.kill_process();
+    let copy = disk.fork();
+    copy.lose_unsynced();
+    assert_eq!(open(&copy).1.stored.last, id(3, 1), "the name is not durable yet");
+
+    // The next start resets the log, and then the power fails.
+    assert_eq!(open(&disk).1.stored.base, id(9, 4));
+    disk.lose_unsynced();
+    assert_eq!(open(&disk).1.stored.snapshot, meta(9, 4));
 }
 
 #[test]

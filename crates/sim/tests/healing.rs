@@ -68,30 +68,6 @@ fn a_seed_is_one_run_with_or_without_its_trace() {
     assert!(traced.lines.iter().any(|line| line.contains("recover ")));
 }
 
-#[test]
-fn the_seeds_that_have_found_bugs_end_well() {
-    for (seed, bug) in [
-        (
-            562,
-            "an unlisted voter that waited for a survivor ended its process",
-        ),
-        (
-            6643,
-            "a temporary file was left behind, and the directory was refused",
-        ),
-        (9510, "old data was deleted before all of its folders were found"),
-        (24_812, "old data was deleted for room that had just been made"),
-        (
-            25_405,
-            "the remains of an earlier cluster passed for the survivor's",
-        ),
-        (46_464, "a node that joined recorded the start of a copy"),
-    ] {
-        let is_healed = run(seed, 0).marks.of_healing().any(|mark| mark == ("healed", 1));
-        assert!(is_healed, "{seed}: {bug}");
-    }
-}
-
 /// The backup moved to an empty copy, where a second cluster claimed lineage 1.
 #[test]
 fn relocation_does_not_mix_backups_of_two_clusters() {

@@ -1,7 +1,4 @@
 //! Fixed seeds of the real keyspace on segments.
-//!
-//! A seed replays a specific situation only until the protocol or the simulator changes. The comments describe what
-//! each seed once exposed. Its current run may not reach that situation, so it does not replace a direct test.
 
 use quorate_sim::{Kind, Mark, Marks, Options, Report, run};
 
@@ -31,13 +28,5 @@ fn the_keyspace_survives_drawn_faults_and_reaches_its_rare_paths() {
 fn a_seed_is_one_run() {
     for seed in 1..=6 {
         assert_eq!(check(seed, 0).hash, check(seed, 10).hash, "seed {seed}");
-    }
-}
-
-/// A node exited right after it had renamed a received snapshot, and lost power during its next start.
-#[test]
-fn the_log_is_reset_only_to_a_snapshot_whose_name_is_durable() {
-    for seed in [42_566, 114_804] {
-        check(seed, 0);
     }
 }

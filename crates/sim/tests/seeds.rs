@@ -159,12 +159,6 @@ fn clients_that_share_a_session_after_a_loss_are_excused() {
     check_kind(Kind::Forgetting, &[5_500_541, 5_500_729, 5_500_892]);
 }
 
-/// The last node that knew of an acknowledged write ended before it had stored that the entry was committed.
-#[test]
-fn who_answers_a_client_remembers_what_is_committed() {
-    check_kind(Kind::Forgetting, &[5_500_086, 5_500_226, 5_500_569]);
-}
-
 /// A leader answered a write and went back to an old copy before any other node knew of the commit
 /// (docs/internals/design/membership.md).
 #[test]
@@ -202,12 +196,6 @@ fn members_that_limp_serve_whenever_they_can() {
 #[test]
 fn a_leader_that_cannot_commit_hands_over_to_a_member_that_can() {
     check_scenario(Scenario::Limping, &[38_290]);
-}
-
-/// An election and the first commit after it each took less than health's timeout, and together more.
-#[test]
-fn a_slow_election_and_a_slow_first_commit_count_as_one_wait() {
-    check_scenario(Scenario::Limping, &[87_470, 3_009]);
 }
 
 /// To find a seed that reaches this situation, search for the planted bug M195.

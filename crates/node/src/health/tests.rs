@@ -189,6 +189,43 @@ fn terms_without_a_commit_count_as_one_outage() {
     }
 }
 
+/// Member 1 campaigns for one second, wins, and appends an entry that it cannot commit.
+fn win_slow_election(cluster: &mut Cluster) {
+    let status = &mut cluster.at(1).status;
+    status.role = RoleKind::Candidate;
+    status.leader = None;
+    cluster.pass(1);
+
+    let status = &mut cluster.at(1).status;
+    status.role = RoleKind::Leader;
+    status.leader = Some(NodeId(1));
+    status.last.index = status.last.index.next();
+    status.durable_index = status.last.index;
+}
+
+/// Each of the two is shorter than the timeout of 2.5 seconds.
+#[test]
+fn a_slow_election_and_a_slow_first_commit_count_as_one_wait() {
+    let mut cluster = Cluster::of(1);
+    win_slow_election(&mut cluster);
+    cluster.pass(1);
+    assert_eq!(cluster.seen_by(1), "unknown");
+    cluster.pass(1);
+    assert_eq!(cluster.seen_by(1), "failing uncommitted:1");
+}
+
+#[test]
+fn an_election_does_not_hide_the_longer_wait_of_an_older_entry() {
+    let mut cluster = Cluster::of(1);
+    let status = &mut cluster.at(1).status;
+    status.last.index = Index(1);
+    status.durable_index = Index(1);
+    cluster.pass(2);
+    win_slow_election(&mut cluster);
+    cluster.tick();
+    assert_eq!(cluster.seen_by(1), "failing uncommitted:1");
+}
+
 #[test]
 fn a_report_that_waited_during_a_pause_tells_no_time() {
     let mut cluster = Cluster::of(2);

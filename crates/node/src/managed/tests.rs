@@ -4,6 +4,7 @@
 //! Each test drives one component with constructed peer answers and an in-memory disk. The simulator's `healing`
 //! profile tests how several processes interact.
 
+mod early_deletion;
 mod late_mount;
 mod listing_errors;
 mod membership;
@@ -12,6 +13,7 @@ mod repairs;
 mod returning;
 mod space;
 mod standby;
+mod survivor;
 
 use std::path::Path;
 use std::sync::Arc;

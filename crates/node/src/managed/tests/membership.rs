@@ -79,6 +79,27 @@ fn new_leader_reverses_a_replacement_only_if_the_old_voter_responds() {
 }
 
 #[test]
+fn active_voter_is_kept_despite_a_duplicate_process_and_a_copy_of_its_directory() {
+    let mut status = new_leader(settled());
+    let wanted = LIST.parse().unwrap();
+    let second = Status {
+        id: NodeId(2),
+        ..status.clone()
+    };
+    // An empty process answers at the address of node 2, and a copy of node 2 at another listed address.
+    let duplicate = Joiner::new("b", NodeId(6), PriorData::Nothing).process_status(&wanted);
+    let copy = ProcessStatus::of_member("c", CLUSTER, &second, &wanted, true);
+    let answers = Answers::from_iter([("b:1".to_owned(), duplicate), ("c:1".to_owned(), copy)]);
+    assert_eq!(decide(&status, LIST, &answers), None);
+
+    status.progress.get_mut(&NodeId(2)).unwrap().active = false;
+    assert_eq!(
+        decide(&status, LIST, &answers),
+        Some(Action::Change(target([1, 6, 3])))
+    );
+}
+
+#[test]
 fn unreachable_newcomer_is_dropped_only_if_it_blocks_another_change() {
     let mut status = new_leader(replacing());
     for (node, peer) in &mut status.progress {
