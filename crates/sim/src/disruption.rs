@@ -7,7 +7,7 @@
 //!   What happens to other nodes is no reason. A report that the leader is gone changes no term (ADR 0009).
 //! - A node that learns its timeout may take its leader for gone once a heartbeat is four ticks late (ADR 0061).
 //! - A node asks for pre-votes before it campaigns, unless a leader told it to campaign.
-//! - A leader gives way because of its stalled disk only after the others have committed an entry without it.
+//! - A leader steps down because of its stalled disk only after a peer has stored an entry appended during the stall.
 //!
 //! A node that breaks these rules harms no data, so no other check would notice it: it only keeps the cluster from
 //! working. Time is counted in ticks of the node's own clock.
@@ -15,7 +15,7 @@
 use quorate_node::driver::DriverInput;
 use quorate_raft::event::StepDown;
 use quorate_raft::invariants::View;
-use quorate_raft::message::{Campaign, Message, PreVerdict};
+use quorate_raft::message::{AppendEntriesResponse, Campaign, Message, PreVerdict};
 use quorate_raft::{Envelope, Event, Index, NodeId, RoleKind, Term};
 
 use crate::invariant::{Invariant, Violation};
@@ -33,8 +33,10 @@ pub(crate) struct DisruptionCheck {
     asked: bool,
     /// The end of the log when the disk last responded.
     last_at_sync: Index,
-    /// True if a later entry was committed when this node last began a leadership transfer.
-    others_committed: bool,
+    /// The latest entry that a peer has acknowledged, with the term of the acknowledgment.
+    stored_by_peer: (Term, Index),
+    /// True if that entry was after `last_at_sync` when this node last began a leadership transfer.
+    peer_disk_worked: bool,
     turn: TurnInputs,
 }
 
@@ -78,7 +80,8 @@ impl DisruptionCheck {
             heard: None,
             asked: false,
             last_at_sync: Index::ZERO,
-            others_committed: false,
+            stored_by_peer: (Term::ZERO, Index::ZERO),
+            peer_disk_worked: false,
             turn: TurnInputs::default(),
         }
     }
@@ -92,6 +95,11 @@ impl DisruptionCheck {
     pub(crate) fn given(&mut self, before: &View, input: &Input) {
         if let DriverInput::Receive(envelope) = input {
             self.turn.receive(before.term, envelope);
+            if let Message::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) =
+                envelope.message
+            {
+                self.stored_by_peer = self.stored_by_peer.max((envelope.term, match_index));
+            }
         } else if matches!(input, DriverInput::Tick) {
             self.turn.tick();
         } else if let DriverInput::PeerGone(peer) = input {
@@ -128,18 +136,19 @@ impl DisruptionCheck {
 
     fn check_handover(&mut self, after: &View, event: &Event) -> Result<(), Violation> {
         if matches!(event, Event::TransferStarted { .. }) {
-            self.others_committed = after.commit_index > self.last_at_sync;
+            let (_, stored) = self.stored_by_peer;
+            self.peer_disk_worked = stored > self.last_at_sync;
         }
-        let gives_way = matches!(
+        let steps_down = matches!(
             event,
             Event::SteppedDown {
                 reason: StepDown::StalledDisk,
                 ..
             }
         );
-        Invariant::LeaderSheltered.require(!gives_way || self.others_committed, || {
+        Invariant::LeaderSheltered.require(!steps_down || self.peer_disk_worked, || {
             format!(
-                "{} stepped down because of its stalled disk, without evidence that the other voters can commit",
+                "{} stepped down because of its stalled disk, without evidence that a peer's disk works",
                 after.id
             )
         })

@@ -114,7 +114,7 @@ impl Leader {
         });
         match self.handover.take().map(|handover| handover.cause) {
             // The successor's disk may have stalled too, and then no member could win an election. A leader that
-            // stays still confirms reads, and hands over once a new probe has committed.
+            // stays still confirms reads, and hands over once a new probe has passed.
             Some(Cause::StepsDown(StepDown::StalledDisk)) => {
                 self.stall_probe.end();
                 Next::Stay

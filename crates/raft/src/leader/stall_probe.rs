@@ -4,30 +4,34 @@
 //! Acknowledgments of earlier entries prove nothing, because they may date from just before the stall. The leader
 //! therefore appends an empty entry during its stall. If that probe commits, a quorum has stored it without the
 //! leader, and that quorum can also elect a successor.
+//!
+//! The probe cannot reach a voter that is partitioned from the leader or needs older data from the stalled disk.
+//! Waiting for that voter could block writes forever, so its disk is assumed to work if another voter's does.
 
 use crate::core::Core;
 use crate::entry::Payload;
 use crate::leader::Leader;
+use crate::leader::progress::Progress;
 use crate::types::Index;
 
 /// A leader's most recent probe.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct StallProbe {
     index: Index,
-    /// The ticks since the probe was committed. `None` once its result is outdated.
-    committed_ticks: Option<u32>,
+    /// The ticks since the probe passed. `None` once its result is outdated.
+    passed_ticks: Option<u32>,
 }
 
 impl StallProbe {
     /// Discards the result, because the leader's disk has responded or a transfer has failed.
     pub(super) fn end(&mut self) {
-        self.committed_ticks = None;
+        self.passed_ticks = None;
     }
 
     /// True if a quorum has working disks although the leader's is stalled. Disks do not recover from a shared
     /// stall at exactly the same moment, so the leader's disk gets a quarter of an election timeout to follow.
     pub(super) fn others_can_commit(self, core: &Core) -> bool {
-        self.committed_ticks
+        self.passed_ticks
             .is_some_and(|ticks| ticks > core.config.election_ticks / 4)
     }
 }
@@ -37,9 +41,9 @@ impl Leader {
     /// by the time that the disk counts as stalled.
     pub(super) fn tick_stall_probe(&mut self, core: &mut Core) {
         let index = self.stall_probe.index;
-        if let Some(ticks) = &mut self.stall_probe.committed_ticks {
-            if core.log.commit_index() >= index {
-                *ticks = ticks.saturating_add(1);
+        if let Some(ticks) = self.stall_probe.passed_ticks {
+            if self.has_probe_passed(core) {
+                self.stall_probe.passed_ticks = Some(ticks.saturating_add(1));
             }
             return;
         }
@@ -50,8 +54,19 @@ impl Leader {
         if is_due && !writes_only_probe && others_are_quorum() {
             self.stall_probe = StallProbe {
                 index: self.append(core, Payload::Noop).index,
-                committed_ticks: Some(0),
+                passed_ticks: Some(0),
             };
         }
+    }
+
+    /// True if some voters have stored the probe, and form a quorum with those that it cannot reach.
+    fn has_probe_passed(&self, core: &Core) -> bool {
+        let members = core.configuration();
+        let has_stored = |peer: &Progress| peer.match_index() >= self.stall_probe.index;
+        let may_work = |peer: &Progress| has_stored(peer) || peer.is_out_of_reach(core.config.election_ticks);
+
+        let mut peers = self.progress.iter();
+        let is_stored = peers.any(|(node, peer)| members.is_voter(*node) && has_stored(peer));
+        is_stored && members.has_quorum(|node| self.progress.get(&node).is_some_and(may_work))
     }
 }
