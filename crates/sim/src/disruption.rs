@@ -93,6 +93,8 @@ impl DisruptionCheck {
 
     /// Records an input for the core's next turn. `before` is the state of the core.
     pub(crate) fn given(&mut self, before: &View, input: &Input) {
+        // Acknowledgments from an earlier term are no evidence.
+        self.stored_by_peer = self.stored_by_peer.max((before.term, Index::ZERO));
         if let DriverInput::Receive(envelope) = input {
             self.turn.receive(before.term, envelope);
             if let Message::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) =

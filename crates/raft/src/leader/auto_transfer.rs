@@ -90,7 +90,7 @@ impl Leader {
     /// A leader keeps entries in memory until they are on its own disk, so with a stalled one it soon has to refuse
     /// commands.
     fn transfer_from_stalled_disk(&mut self, core: &mut Core) -> Next {
-        if !self.stall_probe.others_can_commit(core) {
+        if !self.stall_probe.allows_transfer(core) {
             return Next::Stay;
         }
         let able = self.able_successors(core);

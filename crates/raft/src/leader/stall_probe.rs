@@ -28,9 +28,9 @@ impl StallProbe {
         self.passed_ticks = None;
     }
 
-    /// True if a quorum has working disks although the leader's is stalled. Disks do not recover from a shared
+    /// True if a quorum without the leader is presumed to have working disks. Disks do not recover from a shared
     /// stall at exactly the same moment, so the leader's disk gets a quarter of an election timeout to follow.
-    pub(super) fn others_can_commit(self, core: &Core) -> bool {
+    pub(super) fn allows_transfer(self, core: &Core) -> bool {
         self.passed_ticks
             .is_some_and(|ticks| ticks > core.config.election_ticks / 4)
     }
@@ -42,9 +42,12 @@ impl Leader {
     pub(super) fn tick_stall_probe(&mut self, core: &mut Core) {
         let index = self.stall_probe.index;
         if let Some(ticks) = self.stall_probe.passed_ticks {
-            if self.has_probe_passed(core) {
-                self.stall_probe.passed_ticks = Some(ticks.saturating_add(1));
-            }
+            // A probe stops passing if a voter that was out of reach turns out to be gone or stalled.
+            self.stall_probe.passed_ticks = if self.has_probe_passed(core) {
+                Some(ticks.saturating_add(1))
+            } else {
+                Some(0)
+            };
             return;
         }
         // On a disk that is always this slow, each probe would otherwise cause another one.
