@@ -131,6 +131,8 @@ impl BucketContents {
     /// Makes this URL lead to the objects of `copy`, and leaves the old location in `copy`.
     pub(super) fn redirect_to_copy(&mut self, copy: &mut Self) {
         std::mem::swap(&mut self.objects, &mut copy.objects);
+        // On a file system, objects cannot exist without their folders.
+        copy.folders.clone_from(&self.folders);
         // The old location can have lineages that began after the copy was made. Another cluster may claim their
         // numbers at the new location, so the old objects need their own record of who wrote them.
         copy.owners.clone_from(&self.owners);
