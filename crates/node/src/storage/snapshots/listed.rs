@@ -118,6 +118,8 @@ impl Snapshots {
     fn unlisted_bytes_before(&self, newest: EntryId, records: &RecordStore) -> u64 {
         let mut older = self.ids().unwrap_or_default();
         older.retain(|id| id.index < newest.index && !records.holds.lock().contains_key(id));
+        // A snapshot that is being sent cannot be removed.
+        older.retain(|id| !self.shared.in_use.lock().sending.contains_key(id));
         let files = older.into_iter().filter_map(|id| self.file(id).ok());
         files.map(|file| file.bytes()).sum()
     }
