@@ -2,6 +2,7 @@
 
 import fcntl
 import subprocess
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -14,6 +15,8 @@ from writer import Writer
 STEP_DOWN_REASON = "stalled disk"
 # Several election timeouts. A correct leader stays for a shared stall of any length.
 SHARED_STALL_SECONDS = 4
+# The leader appends no probe this early in a stall.
+BEFORE_PROBE_SECONDS = 0.1
 
 
 @pytest.fixture
@@ -58,11 +61,16 @@ def test_stalled_leader_steps_down_only_after_the_other_disks_recover(
         cluster.transfer_leadership(leader)
         write(leader)
         term = leader.status()["raftTerm"]
+        earlier_step_downs = leader.log().count(STEP_DOWN_REASON)
+        began = time.monotonic()
         with stalled_disks(leader):
             # The followers acknowledge the whole log before they stall too, so only a probe reveals their stall.
             write(followers[0])
             with stalled_disks(*followers):
+                stalled_together = time.monotonic() - began < BEFORE_PROBE_SECONDS
                 cluster.pause(SHARED_STALL_SECONDS)
+                if stalled_together:
+                    assert leader.log().count(STEP_DOWN_REASON) == earlier_step_downs
                 if not is_leader(leader) or leader.status()["raftTerm"] != term:
                     return False
                 log_start = len(leader.log())

@@ -1,9 +1,11 @@
 """Keep-alives skip the log only while all members support that, and a downgrade does not shorten a lease."""
 
+import signal
 import time
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 from launcher import Cluster, Node
 
 LEASE = {"ID": 7}
@@ -64,3 +66,25 @@ def test_downgraded_member_honors_a_renewal_in_memory(
         # The response is rounded down to whole seconds.
         assert left + 1 >= TTL_SECONDS - (time.monotonic() - renewed_at), node.name
     assert not renews_in_memory(cluster, nodes[1])
+
+
+@pytest.mark.parametrize("frozen_role", ["leader", "follower"])
+def test_restarted_member_reports_the_ttl_while_a_peer_is_frozen(
+    cluster: Cluster, start_mixed: Callable[..., list[Node]], frozen_role: str
+) -> None:
+    leader, follower, restarted = start_mixed("new", "new", "new")
+    cluster.call(leader, "lease/grant", {**LEASE, "TTL": TTL_SECONDS})
+    cluster.wait("a renewal in memory", lambda: renews_in_memory(cluster, leader))
+    wait_for_checkpoints(cluster, leader, 5)
+    restarted.stop()
+    cluster.start(restarted)
+    cluster.settle()
+
+    def ttl(node: Node) -> int:
+        return int(cluster.call(node, "lease/timetolive", LEASE)["TTL"])
+
+    honored = max(ttl(leader), ttl(follower))
+    frozen = leader if frozen_role == "leader" else follower
+    frozen.freeze()
+    assert 0 < ttl(restarted) <= honored
+    frozen.send(signal.SIGCONT)

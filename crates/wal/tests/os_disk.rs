@@ -240,3 +240,22 @@ fn device_check_does_not_modify_the_file() {
     assert_eq!(path.metadata().unwrap().modified().unwrap(), long_ago);
     assert_eq!(std::fs::read(&path).unwrap(), b"block");
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn unsynced_bytes_are_read_from_the_page_cache() {
+    use rustix::io::{ReadWriteFlags, preadv2};
+
+    let (dir, disk) = real_disk();
+    let file = disk.open(Path::new("f"), OpenMode::CreateNew).unwrap();
+    file.write_at(0, b"abcdef").unwrap();
+
+    // Some file systems and emulators do not support reads that must not wait.
+    let same_file = std::fs::File::open(dir.path().join("data/f")).unwrap();
+    let mut buf = [0; 3];
+    let buffers = &mut [std::io::IoSliceMut::new(&mut buf)];
+    let is_supported = preadv2(same_file, buffers, 0, ReadWriteFlags::NOWAIT).is_ok();
+
+    let read = file.read_cached(2, &mut buf).then_some(buf);
+    assert_eq!(read, is_supported.then_some(*b"cde"));
+}
