@@ -248,7 +248,10 @@ fn can_elect_leader(survey: &Survey, history: &History) -> bool {
     let usable = Vec::from_iter(
         history
             .members()
-            .filter_map(|name| survey.reports[name].usable_in(history.cluster)),
+            .map(|name| &survey.reports[name])
+            // A member that rejoins gives up its ID, so its vote would be missing when the cluster continues.
+            .filter(|report| !needs_to_rejoin(report, history))
+            .filter_map(|report| report.usable_in(history.cluster)),
     );
     usable.iter().any(|candidate| {
         let (Some((node, members)), Some(log)) = (&candidate.membership, &candidate.log) else {

@@ -175,6 +175,18 @@ fn point_in_time_recovery_replaces_only_its_own_cluster() {
 }
 
 #[test]
+fn member_that_must_rejoin_does_not_count_toward_a_quorum() {
+    let mut survey = survey("a 11| fenced, b 1| fenced, c 11| fenced");
+    // The others list "b" as a voter, but its own copy is from before it stored its addition.
+    let data = &mut survey.reports.get_mut("b").unwrap().data;
+    let (_, members) = data.get_mut(&Slot::Current).unwrap().membership.as_mut().unwrap();
+    *members = Configuration::unknown();
+
+    let plan = plan(&survey, &Intent::Repair).unwrap();
+    assert_eq!(describe(&plan), "build a, rejoin b c");
+}
+
+#[test]
 fn replace_needs_a_quorum_of_other_members() {
     check(
         &Intent::Replace("a".to_owned()),
