@@ -151,7 +151,8 @@ pub(super) fn has_listed_data(
             && are_listed
             && checker.runs(cluster, data.node)
     };
-    let has_past = |host: usize| !hosts.host(host).volume.all().all(is_blank);
+    let has_past =
+        |host: usize| !hosts.host(host).volume.all().all(is_blank) || hosts.has_rescued_data(cluster, host);
     admin.listed_hosts(hosts).any(has_past)
 }
 

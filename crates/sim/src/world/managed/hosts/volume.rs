@@ -131,6 +131,15 @@ impl Hosts {
         had_no_vote && older_and_newer.all(|side| side.iter().any(is_kept))
     }
 
+    /// True if the host's disk has set-aside data that no node has run on there. A process copies such data from
+    /// beneath the mount point when its volume is mounted late.
+    pub(in crate::world::managed) fn has_rescued_data(&self, cluster: &Cluster, host: usize) -> bool {
+        let known = &self.host(host).volume.0;
+        directories_on(&cluster.server(machine(host)).disk)
+            .iter()
+            .any(|(node, path)| !path.is_empty() && known.iter().all(|data| data.node != *node))
+    }
+
     /// Updates the location of each directory of a host, and checks those that have moved. Returns the deleted ones.
     pub(in crate::world::managed) fn locate_data(
         &mut self,
@@ -139,14 +148,7 @@ impl Hosts {
         host: usize,
     ) -> Checked<Vec<Data>> {
         let disk = cluster.server(machine(host)).disk.clone();
-        let mut names = disk.list(Path::new(SET_ASIDE)).unwrap_or_default();
-        names.retain(|name| !["deleting", "abandoning", "scratch", "recovered"].contains(&name.as_str()));
-        names.retain(|name| !name.starts_with("build-"));
-        let paths = names
-            .iter()
-            .map(|name| format!("{SET_ASIDE}/{name}"))
-            .chain([String::new()]);
-        let found = Vec::from_iter(paths.filter_map(|path| Some((node_in(&disk, &path)?, path))));
+        let found = directories_on(&disk);
         let mut gone = Vec::new();
         for at in 0..self.host(host).volume.0.len() {
             let mut data = self.host(host).volume.0[at].clone();
@@ -269,4 +271,16 @@ fn node_in(disk: &MemDisk, path: &str) -> Option<NodeId> {
     text.lines()
         .find_map(|line| line.strip_prefix("node ")?.parse().ok())
         .map(NodeId)
+}
+
+/// The owner and the path of each data directory on a disk.
+fn directories_on(disk: &MemDisk) -> Vec<(NodeId, String)> {
+    let mut names = disk.list(Path::new(SET_ASIDE)).unwrap_or_default();
+    names.retain(|name| !["deleting", "abandoning", "scratch", "recovered"].contains(&name.as_str()));
+    names.retain(|name| !name.starts_with("build-"));
+    let paths = names
+        .iter()
+        .map(|name| format!("{SET_ASIDE}/{name}"))
+        .chain([String::new()]);
+    Vec::from_iter(paths.filter_map(|path| Some((node_in(disk, &path)?, path))))
 }
