@@ -274,6 +274,10 @@ impl BaseManager {
         if is_outdated && self.failure.is_some() {
             // A bucket that rejects deletions must still receive new bases.
             Due::Upload
+        } else if is_outdated && self.expired_at.is_some() {
+            // Expiry has finished since the last upload. If a step takes longer than its interval, it is always due
+            // again, and no upload would ever start.
+            Due::Upload
         } else if self.may_expire(check, head, now) {
             // Under heavy load a base can always be due, so expiry would never run if it came second.
             Due::Expiry
@@ -401,3 +405,34 @@ const MAX_BACKOFF: Duration = Duration::from_secs(300);
 const MAX_BACKOFF_WITHOUT_BASE: Duration = Duration::from_secs(4);
 const LOW_DISK_SPACE: &str =
     "aborted a slow full backup because the member is low on disk space: free up space on its data disk";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::fixture::{LINEAGE, TestBackup};
+
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    #[test]
+    fn outdated_base_is_replaced_although_expiry_is_due_at_every_step() {
+        let backup = TestBackup::load();
+        let head = Head::after(LINEAGE, 3, &backup.chunk(3));
+        // The base becomes outdated after a day, and nothing expires during the test.
+        let policy = Policy::with_retention(DAY * 7);
+        let mut manager = BaseManager::new(backup.archive.clone(), policy);
+        manager.set_expiry(Expiry::Allowed);
+
+        let mut now = head.as_of;
+        let mut is_uploading = false;
+        while now < head.as_of + DAY * 2 && !is_uploading {
+            manager.check(&head, now, None).unwrap();
+            manager.work(&head, now, &mut |_| Ok(None));
+            is_uploading = matches!(manager.job, Some(Job::Upload(_)));
+            // The bucket is so slow that a step takes the whole expiry interval.
+            now += policy.check_every;
+        }
+
+        assert!(manager.expired_at.is_some(), "expiry must have run");
+        assert!(is_uploading, "expiry has starved the upload");
+    }
+}
