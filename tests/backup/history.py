@@ -101,6 +101,18 @@ class History:
         if self.leases:
             self.call("lease/revoke", {"ID": self.leases.pop(self.rng.randrange(len(self.leases)))})
 
+    def revoke_all(self) -> None:
+        """Revokes every lease, including those whose grant got no response."""
+
+        def attempt() -> bool:
+            leases = self.cluster.leader().call("lease/leases", {}).get("leases", [])
+            for lease in leases:
+                self.call("lease/revoke", {"ID": lease["ID"]})
+            return not leases
+
+        self.cluster.wait("all leases to be revoked", attempt)
+        self.leases.clear()
+
     def expire_together(self, count: int) -> range:
         """Lets many leases with a key each end at about the same time. Returns the revisions of their ends."""
         seconds = 2 + count // 200

@@ -129,6 +129,8 @@ def test_rolling_upgrade_continues_lineage(scenario: Scenario, old_binary: Path)
             cluster.transfer_leadership(leader)
             history.write(10)
             cluster.wait_for_backup()
+    # While a lease exists, the leader commits a checkpoint every second, so the backup lag may never reach zero.
+    history.revoke_all()
     last = cluster.wait_for_backup()
     history.note()
     cluster.wait_for_no_finding()
