@@ -470,8 +470,10 @@ def test_new_backup_location_releases_the_original_of_a_test_restore(deployment:
     wait_for_refusal(deployment, node, "with a new backup location")
 
     node.kill()
-    deployment.backup_directory.rename(deployment.folder / "away")
+    # The path must differ, because the member treats an emptied backup directory as an unmounted volume.
+    deployment.backup_directory = deployment.folder / "new-backup"
     deployment.backup_directory.mkdir()
+    node.flags[node.flags.index("--backup-url") + 1] = str(deployment.backup_directory)
     deployment.start(node)
     deployment.wait("the original cluster", node.is_ready)
     assert cluster_id(node) == original
