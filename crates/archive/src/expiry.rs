@@ -13,9 +13,9 @@
 //!
 //! No progress is stored: the next leader derives the remaining work from a listing.
 //!
-//! The caller is a leader. It starts expiry only after verifying the newest base and its log, and cancels it when the
-//! members stop agreeing on their backup settings. It derives `now` from the voters' clocks, because one fast clock
-//! would expire recent history.
+//! The caller is a leader. It takes a step only while the newest base and its log are verified. It cancels expiry when
+//! no usable base remains, or when the members stop agreeing on their backup settings. It derives `now` from the
+//! voters' clocks, because one fast clock would expire recent history.
 //!
 //! Invariants:
 //!

@@ -10,18 +10,27 @@
 //!
 //! Invariants:
 //!
-//! - At most one job exists, and only while there is a check result for its lineage.
-//! - Expiry starts only if [`BaseManager::may_expire`] holds, and is canceled when the members stop agreeing on their
-//!   backup settings.
+//! - At most one upload and one expiry job exist, and only while there is a check result for their lineage.
+//! - Neither job has to finish before the other starts, and each has its own backoff. Expiry can therefore free the
+//!   space that an upload needs, and a bucket that rejects deletions still receives new bases.
+//! - Expiry takes a step only if [`BaseManager::may_expire`] holds, and is canceled when the members stop agreeing on
+//!   their backup settings.
 //! - A bucket error retries only the failed step. Any other error discards the job.
 //! - All state is in memory. Both kinds of job can be abandoned after any step, so a crash only repeats work.
 //!
+//! The jobs can overlap, because expiry deletes only what precedes a finished base, and an upload starts at the head.
+//! An upload also confirms that its objects still exist before it finishes.
+//!
 //! See `docs/internals/design/backup.md`.
 
+mod retry;
+#[cfg(test)]
+mod tests;
 mod upload;
 
 use std::time::{Duration, SystemTime};
 
+use self::retry::{MIN_BACKOFF, Retry, is_resumable};
 pub(crate) use self::upload::Snapshot;
 use self::upload::{Snapshots, Upload, UploadStep};
 use crate::agreement::Expiry;
@@ -43,10 +52,12 @@ pub(crate) struct BaseManager {
     verifier: Verifier,
     /// `Paused` while another member's backup settings differ from this member's, or are not sufficiently known.
     expiry: Expiry,
-    job: Option<Job>,
+    expiry_job: Option<BaseExpiry>,
+    expiry_retry: Retry,
     /// When expiry last found nothing left to delete. Cleared when a base is finished.
     expired_at: Option<SystemTime>,
-    failure: Option<Failure>,
+    upload_job: Option<Upload>,
+    upload_retry: Retry,
 }
 
 /// The outcome of a step.
@@ -58,31 +69,6 @@ pub(crate) enum Work {
     Pause,
 }
 
-enum Job {
-    Upload(Box<Upload>),
-    Expire(BaseExpiry),
-}
-
-enum JobStatus {
-    Running(Work),
-    Done,
-}
-
-/// The work that has priority.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Due {
-    Upload,
-    Expiry,
-    Nothing,
-}
-
-/// The most recent error, and the delay before the next attempt.
-struct Failure {
-    error: ArchiveError,
-    at: SystemTime,
-    backoff: Duration,
-}
-
 impl BaseManager {
     pub(crate) fn new(archive: Archive, policy: Policy) -> Self {
         Self {
@@ -91,9 +77,11 @@ impl BaseManager {
             check: None,
             verifier: Verifier::default(),
             expiry: Expiry::Paused,
-            job: None,
+            expiry_job: None,
+            expiry_retry: Retry::default(),
             expired_at: None,
-            failure: None,
+            upload_job: None,
+            upload_retry: Retry::default(),
         }
     }
 
@@ -101,17 +89,19 @@ impl BaseManager {
         self.check.clone()
     }
 
-    /// The most recent error, while uploads or expiry are failing.
+    /// Why the upload is failing, or else why expiry is failing.
     pub(crate) fn error(&self) -> Option<ArchiveError> {
-        self.failure.as_ref().map(|failure| failure.error.clone())
+        self.upload_retry.error().or(self.expiry_retry.error()).cloned()
     }
 
-    /// Cancels the job and discards everything known about the bucket, which other writers may have changed.
+    /// Cancels the jobs and discards everything known about the bucket, which other writers may have changed.
     pub(crate) fn forget(&mut self) {
         self.check = None;
-        self.job = None;
+        self.expiry_job = None;
+        self.expiry_retry = Retry::default();
         self.expired_at = None;
-        self.failure = None;
+        self.upload_job = None;
+        self.upload_retry = Retry::default();
         self.verifier = Verifier::default();
     }
 
@@ -120,7 +110,7 @@ impl BaseManager {
         self.expiry = expiry;
         // A running job is based on a retention period that is no longer confirmed.
         if expiry == Expiry::Paused {
-            self.cancel_expiry();
+            self.expiry_job = None;
         }
     }
 
@@ -128,19 +118,17 @@ impl BaseManager {
     pub(crate) fn abort_slow_upload(&mut self, now: SystemTime) {
         // Only an upload that is over two minutes old and still reading its snapshot is aborted. Aborting all of them
         // would leave a member that stays low on space without any new base.
-        if let Some(Job::Upload(upload)) = &self.job
+        if let Some(upload) = &self.upload_job
             && upload.pins_snapshot_too_long(now)
         {
-            self.job = None;
-            self.fail(ArchiveError::local(LOW_DISK_SPACE), now);
+            self.upload_job = None;
+            self.upload_retry.fail(ArchiveError::local(LOW_DISK_SPACE), now);
         }
     }
 
-    /// Retries soon, because the cause of the failure may be gone.
-    pub(crate) fn reset_backoff(&mut self) {
-        if let Some(failure) = &mut self.failure {
-            failure.backoff = MIN_BACKOFF;
-        }
+    /// Retries the upload soon, because the cause of its failure may be gone.
+    pub(crate) fn reset_upload_backoff(&mut self) {
+        self.upload_retry.limit_backoff(MIN_BACKOFF);
     }
 
     /// Checks the bucket if a check is due. `inherited` identifies the objects that an earlier leader verified.
@@ -167,128 +155,72 @@ impl BaseManager {
                 .check(head, now, previous, &mut self.verifier, inherited)?;
         }
 
-        // No result means that the bucket contradicts `head`, on which the job was based.
-        if self.check.is_none() {
-            self.forget();
+        match &self.check {
+            // No result means that the bucket contradicts `head`, on which the jobs were based.
+            None => self.forget(),
+            // Objects have been lost or replaced, possibly including those that expiry has already read.
+            Some(check) if check.base.is_none() => self.expiry_job = None,
+            Some(_) => {}
         }
         Ok(())
     }
 
-    /// Performs one step of an upload or of expiry, with exponential backoff after errors.
-    pub(crate) fn work(&mut self, head: &Head, now: SystemTime, snapshots: &mut Snapshots<'_>) -> Work {
+    /// Performs one step of an upload, if one is running or due.
+    pub(crate) fn upload(&mut self, head: &Head, now: SystemTime, snapshots: &mut Snapshots<'_>) -> Work {
         // `check.base` is the base from which a restore would start, or `None` if no usable base exists.
-        let has_base = self.check.as_ref().is_some_and(|check| check.base.is_some());
-        if let Some(failure) = &mut self.failure {
-            // New writes cannot be restored without a base, so retry soon, unless each retry repeats the whole upload.
-            if !has_base && is_resumable(&failure.error) {
-                failure.backoff = failure.backoff.min(MAX_BACKOFF_WITHOUT_BASE);
-            }
-            if distance(now, failure.at) < failure.backoff {
-                return Work::Pause;
-            }
+        let has_base = self.check_of(head).is_some_and(|check| check.base.is_some());
+        // New writes cannot be restored without a base, so retry soon, unless each retry repeats the whole upload.
+        if !has_base && self.upload_retry.error().is_some_and(is_resumable) {
+            self.upload_retry.limit_backoff(MAX_BACKOFF_WITHOUT_BASE);
+        }
+        if self.upload_retry.is_backing_off(now) {
+            return Work::Pause;
         }
 
-        match self.step(head, now, snapshots) {
-            Ok(work) => {
-                // A restarted job may fail again at the same step. Clearing its error before the job ends would
-                // reset the backoff and hide the health warning.
-                let has_resumed = self
-                    .failure
-                    .as_ref()
-                    .is_some_and(|failure| is_resumable(&failure.error));
-                if has_resumed || self.job.is_none() {
-                    self.failure = None;
-                }
-                work
-            }
-            Err(error) => {
-                self.fail(error, now);
-                Work::Pause
-            }
-        }
+        let outcome = match self.check_of(head) {
+            Some(_) if self.upload_job.is_some() => self.advance_upload(head, now, snapshots),
+            Some(check) if self.needs_base(check, head, now) => self.begin_base(head, now, snapshots),
+            _ => Ok(Work::Pause),
+        };
+        self.upload_retry.record(&mut self.upload_job, outcome, now)
     }
 
-    fn fail(&mut self, error: ArchiveError, at: SystemTime) {
-        let backoff = match &self.failure {
-            Some(previous) => (previous.backoff * 2).min(MAX_BACKOFF),
-            None => MIN_BACKOFF,
+    /// Performs one step of expiry, if it is due and allowed.
+    pub(crate) fn expire(&mut self, head: &Head, now: SystemTime) -> Work {
+        let Some(check) = self.check_of(head) else {
+            return Work::Pause;
         };
-        self.failure = Some(Failure { error, at, backoff });
-    }
-
-    fn step(
-        &mut self,
-        head: &Head,
-        now: SystemTime,
-        snapshots: &mut Snapshots<'_>,
-    ) -> Result<Work, ArchiveError> {
-        // Until this lineage has been checked, it is unknown whether it has a usable base.
-        let Some(check) = self.check.as_ref().filter(|check| check.lineage == head.lineage) else {
-            return Ok(Work::Pause);
-        };
-        let due = self.due_work(check, head, now);
-        // Only one job runs at a time, so expiry that keeps failing would otherwise block the upload forever.
-        if due == Due::Upload {
-            self.cancel_expiry();
+        // Verification only postpones expiry. Recording the step as a success would clear an error that still applies.
+        if check.is_verifying() || self.expiry_retry.is_backing_off(now) {
+            return Work::Pause;
         }
 
-        let Some(mut job) = self.job.take() else {
-            return match due {
-                Due::Upload => self.begin_base(head, now),
-                Due::Expiry => self.begin_expiry(head, now),
-                Due::Nothing => Ok(Work::Pause),
-            };
+        let outcome = if !self.may_expire(check, head, now) {
+            Ok(Work::Pause)
+        } else if self.expiry_job.is_some() {
+            self.advance_expiry(head)
+        } else {
+            self.begin_expiry(head, now)
         };
-        let status = match &mut job {
-            Job::Upload(upload) => self.advance_upload(upload, head, now, snapshots),
-            Job::Expire(expiry) => self.advance_expiry(expiry, head),
-        };
-
-        match status {
-            Ok(JobStatus::Done) => Ok(Work::More),
-            Ok(JobStatus::Running(work)) => {
-                self.job = Some(job);
-                Ok(work)
-            }
-            Err(error) => {
-                if is_resumable(&error) {
-                    self.job = Some(job);
-                }
-                Err(error)
-            }
-        }
+        self.expiry_retry.record(&mut self.expiry_job, outcome, now)
     }
 
-    /// Chooses between uploading and expiry, so that neither starves the other.
-    fn due_work(&self, check: &Check, head: &Head, now: SystemTime) -> Due {
+    /// The last check of the head's lineage. Without one, it is unknown whether the lineage has a usable base.
+    fn check_of(&self, head: &Head) -> Option<&Check> {
+        self.check.as_ref().filter(|check| check.lineage == head.lineage)
+    }
+
+    fn needs_base(&self, check: &Check, head: &Head, now: SystemTime) -> bool {
         // No new write can be restored until there is a usable base.
         let Some(base) = check.base else {
-            return Due::Upload;
+            return true;
         };
         // A base is outdated if it is old and has writes after it, or if the log after it is long. It is still usable.
-        let is_outdated = self
-            .policy
-            .is_base_outdated(base.name, base.bytes, head, self.expiry, now);
-
-        // `failure` may come from either kind of job.
-        if is_outdated && self.failure.is_some() {
-            // A bucket that rejects deletions must still receive new bases.
-            Due::Upload
-        } else if is_outdated && self.expired_at.is_some() {
-            // Expiry has finished since the last upload. If a step takes longer than its interval, it is always due
-            // again, and no upload would ever start.
-            Due::Upload
-        } else if self.may_expire(check, head, now) {
-            // Under heavy load a base can always be due, so expiry would never run if it came second.
-            Due::Expiry
-        } else if is_outdated {
-            Due::Upload
-        } else {
-            Due::Nothing
-        }
+        self.policy
+            .is_base_outdated(base.name, base.bytes, head, self.expiry, now)
     }
 
-    /// Decides whether to start deleting expired history.
+    /// Decides whether expired history may be deleted now.
     fn may_expire(&self, check: &Check, head: &Head, now: SystemTime) -> bool {
         // This cluster may be a clone (running on copied data directories) that has taken over the original's lineage.
         // A running original writes again within `inherited_lease`, notices the clone and starts a second lineage,
@@ -299,16 +231,21 @@ impl BaseManager {
         let members_agree = self.expiry == Expiry::Allowed;
         // Older history is the fallback if the newest base or its log turns out to be unusable. `is_verifying` means
         // that some of those objects have not been read yet.
-        let is_check_complete = !check.is_verifying();
+        let is_restorable = check.base.is_some() && !check.is_verifying();
         // Each run lists every lineage, and requests are billed.
         let is_scheduled = self
             .expired_at
             .is_none_or(|at| distance(now, at) >= self.policy.check_every);
 
-        original_had_time && members_agree && is_check_complete && is_scheduled
+        original_had_time && members_agree && is_restorable && is_scheduled
     }
 
-    fn begin_base(&mut self, head: &Head, now: SystemTime) -> Result<Work, ArchiveError> {
+    fn begin_base(
+        &mut self,
+        head: &Head,
+        now: SystemTime,
+        snapshots: &mut Snapshots<'_>,
+    ) -> Result<Work, ArchiveError> {
         // Neither delete from nor add to another cluster's backup that has replaced this one. `has_head` reads the last
         // known log object, and is false if it is missing, corrupt or different.
         if !self.archive.has_head(head)? {
@@ -323,28 +260,29 @@ impl BaseManager {
             self.archive.delete_base(base)?;
         }
 
-        let upload = Upload::new(*head, self.policy.object_bytes, now);
-        self.job = Some(Job::Upload(Box::new(upload)));
-        Ok(Work::More)
+        self.upload_job = Some(Upload::new(*head, self.policy.object_bytes, now));
+        // Request the snapshot now, because its timeout has started and a slow expiry step may come next.
+        self.advance_upload(head, now, snapshots)
     }
 
     fn advance_upload(
         &mut self,
-        upload: &mut Upload,
         head: &Head,
         now: SystemTime,
         snapshots: &mut Snapshots<'_>,
-    ) -> Result<JobStatus, ArchiveError> {
+    ) -> Result<Work, ArchiveError> {
+        let upload = self.upload_job.as_mut().expect("an upload is running");
         match upload.step(&self.archive, head, now, snapshots)? {
-            UploadStep::More => Ok(JobStatus::Running(Work::More)),
-            UploadStep::Waiting => Ok(JobStatus::Running(Work::Pause)),
+            UploadStep::More => Ok(Work::More),
+            UploadStep::Waiting => Ok(Work::Pause),
             UploadStep::Done { base, verifier } => {
                 self.verifier = *verifier;
                 let check = self.check.as_mut().expect("jobs run only after a check");
                 // Makes a check due, and blocks expiry until the log after the new base has been verified.
                 check.note_base(base);
                 self.expired_at = None;
-                Ok(JobStatus::Done)
+                self.upload_job = None;
+                Ok(Work::More)
             }
         }
     }
@@ -357,7 +295,7 @@ impl BaseManager {
         );
         match self.archive.expire(head, now, self.policy.retention)? {
             Expired::Bases(job) => {
-                self.job = Some(Job::Expire(job));
+                self.expiry_job = Some(job);
                 Ok(Work::More)
             }
             // Some log objects were deleted. `expired_at` is unchanged, so the next step looks for more.
@@ -369,70 +307,22 @@ impl BaseManager {
         }
     }
 
-    fn advance_expiry(&mut self, job: &mut BaseExpiry, head: &Head) -> Result<JobStatus, ArchiveError> {
+    fn advance_expiry(&mut self, head: &Head) -> Result<Work, ArchiveError> {
         assert_eq!(self.expiry, Expiry::Allowed, "pausing expiry must cancel its job");
+        let job = self.expiry_job.as_mut().expect("expiry is running");
         match job.step(&self.archive, head)? {
-            ExpiryStep::More => Ok(JobStatus::Running(Work::More)),
+            ExpiryStep::More => {}
             // `expired_at` is unchanged, so expiry stays due and deletes the log of those bases next.
-            ExpiryStep::Done => Ok(JobStatus::Done),
-            ExpiryStep::DeletedCorruptCutoff => {
-                // The oldest base that was to be kept proved corrupt and was deleted. The last check may rely on it.
-                self.forget();
-                Ok(JobStatus::Done)
-            }
+            ExpiryStep::Done => self.expiry_job = None,
+            // The oldest base that was to be kept proved corrupt and was deleted. The last check may rely on it.
+            // A running upload starts again after the next check.
+            ExpiryStep::DeletedCorruptCutoff => self.forget(),
         }
-    }
-
-    fn cancel_expiry(&mut self) {
-        // An upload must survive: this runs at every step while expiry is paused or an upload is due.
-        if matches!(self.job, Some(Job::Expire(_))) {
-            self.job = None;
-        }
+        Ok(Work::More)
     }
 }
 
-/// Whether a job can retry the failed step. After other errors, such as a failed read of the snapshot, continuing
-/// could omit data from the base.
-fn is_resumable(error: &ArchiveError) -> bool {
-    matches!(error, ArchiveError::Bucket(_))
-}
-
-/// Equal to the interval at which a paused manager is polled.
-const MIN_BACKOFF: Duration = Duration::from_millis(250);
-/// Long, because each attempt may upload a whole base.
-const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// Short, so that writes become restorable soon after a bucket outage ends.
 const MAX_BACKOFF_WITHOUT_BASE: Duration = Duration::from_secs(4);
 const LOW_DISK_SPACE: &str =
     "aborted a slow full backup because the member is low on disk space: free up space on its data disk";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tests::fixture::{LINEAGE, TestBackup};
-
-    const DAY: Duration = Duration::from_secs(86_400);
-
-    #[test]
-    fn outdated_base_is_replaced_although_expiry_is_due_at_every_step() {
-        let backup = TestBackup::load();
-        let head = Head::after(LINEAGE, 3, &backup.chunk(3));
-        // The base becomes outdated after a day, and nothing expires during the test.
-        let policy = Policy::with_retention(DAY * 7);
-        let mut manager = BaseManager::new(backup.archive.clone(), policy);
-        manager.set_expiry(Expiry::Allowed);
-
-        let mut now = head.as_of;
-        let mut is_uploading = false;
-        while now < head.as_of + DAY * 2 && !is_uploading {
-            manager.check(&head, now, None).unwrap();
-            manager.work(&head, now, &mut |_| Ok(None));
-            is_uploading = matches!(manager.job, Some(Job::Upload(_)));
-            // The bucket is so slow that a step takes the whole expiry interval.
-            now += policy.check_every;
-        }
-
-        assert!(manager.expired_at.is_some(), "expiry must have run");
-        assert!(is_uploading, "expiry has starved the upload");
-    }
-}

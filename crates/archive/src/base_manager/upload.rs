@@ -128,11 +128,11 @@ impl Upload {
         let is_overdue = self.is_overdue(now);
         match &mut self.stage {
             Stage::AwaitingSnapshot { initial_head } => {
-                // A member that cannot save snapshots would otherwise wait forever without reporting the cause.
-                if is_overdue {
-                    return Err(ArchiveError::local(NO_SNAPSHOT));
-                }
                 let Some(snapshot) = snapshots(initial_head.last)? else {
+                    // A member that cannot save snapshots would otherwise wait forever without reporting the cause.
+                    if is_overdue {
+                        return Err(ArchiveError::local(NO_SNAPSHOT));
+                    }
                     return Ok(UploadStep::Waiting);
                 };
                 self.stage = Stage::Writing(PartWriter::new(initial_head, snapshot, self.part_bytes));

@@ -27,6 +27,7 @@ use super::Schedule;
 use crate::archiver::Archiver;
 use crate::base_manager::{BaseManager, Snapshot, Work};
 use crate::error::ArchiveError;
+use crate::head::Head;
 use crate::objects::Point;
 use crate::tracker::Task;
 
@@ -55,7 +56,7 @@ impl BaseLoop {
         }
     }
 
-    /// Runs a check and one step of an upload or expiry, if due. Returns the delay before the next step.
+    /// Runs a check, one step of expiry and one step of an upload, if due. Returns the delay before the next step.
     ///
     /// `save` requests a snapshot. It is called repeatedly, and must have no effect while one is being saved.
     pub fn step(&mut self, member: &Archiver, save: &dyn Fn()) -> Duration {
@@ -98,7 +99,23 @@ impl BaseLoop {
         let Some(now) = member.cluster_time() else {
             return TICK;
         };
-        let work = self.manager.work(&head, now, &mut |index| {
+        let expiry = self.manager.expire(&head, now);
+        let upload = self.upload(member, term, &head, save);
+        member.record(term, Task::Work(self.manager.last_check()), self.manager.error());
+        match (expiry, upload) {
+            // Nothing is due, or the jobs are waiting. Without a delay, the loop would spin.
+            (Work::Pause, Work::Pause) => TICK,
+            _ => Duration::ZERO,
+        }
+    }
+
+    fn upload(&mut self, member: &Archiver, term: Term, head: &Head, save: &dyn Fn()) -> Work {
+        // The time that expiry took must not count toward a new upload's timeout.
+        let Some(now) = member.cluster_time() else {
+            return Work::Pause;
+        };
+
+        self.manager.upload(head, now, &mut |index| {
             self.base_id = self.base_id.wrapping_add(1);
             let snapshot = open_snapshot(member, EntryId::new(index, term), self.base_id)?;
             // An idle member might otherwise never save a recent enough snapshot, and the upload would time out.
@@ -106,13 +123,7 @@ impl BaseLoop {
                 save();
             }
             Ok(snapshot)
-        });
-        member.record(term, Task::Work(self.manager.last_check()), self.manager.error());
-        match work {
-            Work::More => Duration::ZERO,
-            // Nothing is due, or the job is waiting. Without a delay, the loop would spin.
-            Work::Pause => TICK,
-        }
+        })
     }
 
     fn observe_storage(&mut self, member: &Archiver) {
@@ -130,7 +141,7 @@ impl BaseLoop {
             records.is_some_and(|records| records.segments().usage().damaged_records > 0);
         // Only the repair resets the backoff. Resetting it at every step would disable it for all other failures.
         if self.had_corrupt_records && !has_corrupt_records {
-            self.manager.reset_backoff();
+            self.manager.reset_upload_backoff();
         }
         self.had_corrupt_records = has_corrupt_records;
     }

@@ -39,8 +39,13 @@ impl TestBackup {
         }
     }
 
-    pub(super) fn allow_writes(&self) {
+    pub(crate) fn allow_writes(&self) {
         *self.bucket.is_writable.lock() = true;
+    }
+
+    /// Makes deletions report success without deleting anything.
+    pub(crate) fn ignore_deletions(&self) {
+        *self.bucket.ignores_deletions.lock() = true;
     }
 
     pub(crate) fn chunk(&self, number: u64) -> LogChunk {
@@ -98,6 +103,7 @@ type ReadHook = Box<dyn FnMut(&str, &mut Objects) + Send>;
 pub(super) struct MemoryBucket {
     objects: Mutex<Objects>,
     is_writable: Mutex<bool>,
+    ignores_deletions: Mutex<bool>,
     after_read: Mutex<Option<ReadHook>>,
 }
 
@@ -175,7 +181,11 @@ impl Bucket for MemoryBucket {
     }
 
     fn delete(&self, names: &[String]) -> Result<(), BucketError> {
-        unreachable!("unexpected deletion of {names:?}")
+        assert!(*self.is_writable.lock(), "unexpected deletion of {names:?}");
+        if !*self.ignores_deletions.lock() {
+            self.objects.lock().retain(|name, _| !names.contains(name));
+        }
+        Ok(())
     }
 }
 
