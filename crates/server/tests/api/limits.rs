@@ -47,7 +47,13 @@ async fn whoever_requires_a_leader_is_refused_without_one() {
     let mut local = range("a", "");
     local.serializable = true;
     assert_eq!(cluster.client(0).range(local).await.count, 0);
-    check_error(cluster.client(0).kv.put(put("a", "1")).await, EtcdError::Timeout);
+
+    // The member retries the write until its deadline. If the deadline passes during an attempt instead of between
+    // two attempts, the outcome is unknown, which has its own message.
+    let timeouts = [EtcdError::Timeout, EtcdError::TimeoutDueToLeaderFail].map(EtcdError::message);
+    let status = cluster.client(0).kv.put(put("a", "1")).await.unwrap_err();
+    assert_eq!(status.code(), Code::Unavailable);
+    assert!(timeouts.contains(&status.message()), "{status}");
 }
 
 /// The error when a second server is started with the configuration of the first one, after `change`.
