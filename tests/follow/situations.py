@@ -260,7 +260,7 @@ def mistakes(pair: Pair) -> None:
     pair.follow("--diverged-exit-code", "65")
     expect("a service manager can tell that a restart is useless", pair.follower.wait_for_exit() == 65)
     expect("the copy is unchanged", pair.revision("new") == 2)
-    expect("health knows", "replication is failing" in pair.ctl("new", "endpoint", "health"))
+    pair.tools.wait("the health finding", lambda: "replication is failing" in pair.ctl("new", "endpoint", "health"))
 
 
 def replace_partner(pair: Pair, *closing_words: str) -> None:
