@@ -78,3 +78,9 @@ fn relocation_does_not_mix_backups_of_two_clusters() {
     // A request to the old location was still in flight.
     run_in("backup", 2635, 0);
 }
+
+/// The location was swapped while a restored cluster waited for the lease, and the owner reused a chunk number.
+#[test]
+fn another_chunk_with_the_same_number_restarts_the_lease_wait() {
+    run_in("backup", 3369, 0);
+}

@@ -85,6 +85,8 @@ struct Related<'a> {
 struct LeaseTimer {
     lineage: Lineage,
     last_chunk: u64,
+    /// If the location's contents are replaced, a running writer can create another chunk with the same number.
+    checksum: u32,
     /// The start of the second attempt that saw the chunk. The first attempt may have started long before the chunk
     /// was written, so counting from there would shorten the wait.
     started_at: Option<Duration>,
@@ -252,11 +254,13 @@ impl Ownership {
         // The writer's lease applies, because its heartbeat interval may be longer than this member's.
         let lease = chunk.lease.unwrap_or(self.default_lease);
 
+        let checksum = crc32c::crc32c(&chunk.encode());
         // A new chunk shows that the writer is running, and time spent watching another lineage proves nothing about
         // this one. Both restart the wait.
         if let Some(timer) = &mut self.lease_timer
             && timer.lineage == tip.lineage
             && timer.last_chunk == tip.last
+            && timer.checksum == checksum
         {
             let started_at = *timer.started_at.get_or_insert(now);
             if now.saturating_sub(started_at) >= lease {
@@ -266,6 +270,7 @@ impl Ownership {
             self.lease_timer = Some(LeaseTimer {
                 lineage: tip.lineage,
                 last_chunk: tip.last,
+                checksum,
                 started_at: None,
             });
         }
