@@ -78,7 +78,7 @@ struct Leader {
 impl Leader {
     fn new() -> Self {
         let backup = TestBackup::load();
-        backup.allow_writes();
+        backup.allow_deletions();
         let head = Head::after(LINEAGE, 3, &backup.chunk(3));
         let mut manager = BaseManager::new(backup.archive.clone(), Policy::with_retention(RETENTION));
         manager.set_expiry(Expiry::Allowed);

@@ -39,13 +39,17 @@ impl TestBackup {
         }
     }
 
-    pub(crate) fn allow_writes(&self) {
+    pub(super) fn allow_writes(&self) {
         *self.bucket.is_writable.lock() = true;
+    }
+
+    pub(crate) fn allow_deletions(&self) {
+        *self.bucket.deletions.lock() = Deletions::Applied;
     }
 
     /// Makes deletions report success without deleting anything.
     pub(crate) fn ignore_deletions(&self) {
-        *self.bucket.ignores_deletions.lock() = true;
+        *self.bucket.deletions.lock() = Deletions::Ignored;
     }
 
     pub(crate) fn chunk(&self, number: u64) -> LogChunk {
@@ -103,8 +107,16 @@ type ReadHook = Box<dyn FnMut(&str, &mut Objects) + Send>;
 pub(super) struct MemoryBucket {
     objects: Mutex<Objects>,
     is_writable: Mutex<bool>,
-    ignores_deletions: Mutex<bool>,
+    deletions: Mutex<Deletions>,
     after_read: Mutex<Option<ReadHook>>,
+}
+
+#[derive(Default)]
+enum Deletions {
+    #[default]
+    Unexpected,
+    Applied,
+    Ignored,
 }
 
 impl MemoryBucket {
@@ -181,9 +193,10 @@ impl Bucket for MemoryBucket {
     }
 
     fn delete(&self, names: &[String]) -> Result<(), BucketError> {
-        assert!(*self.is_writable.lock(), "unexpected deletion of {names:?}");
-        if !*self.ignores_deletions.lock() {
-            self.objects.lock().retain(|name, _| !names.contains(name));
+        match *self.deletions.lock() {
+            Deletions::Unexpected => unreachable!("unexpected deletion of {names:?}"),
+            Deletions::Applied => self.objects.lock().retain(|name, _| !names.contains(name)),
+            Deletions::Ignored => {}
         }
         Ok(())
     }
