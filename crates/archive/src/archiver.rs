@@ -282,17 +282,13 @@ const KNOWN_SNAPSHOTS: usize = 3;
 
 #[cfg(test)]
 mod tests {
-    use quorate_node::codec::Incarnation;
-    use quorate_node::codec::frame::ClusterId;
     use quorate_node::health::TICK;
-    use quorate_node::storage::Options;
-    use quorate_raft::{Configuration, GroupId, NodeId};
     use quorate_wal::MemDisk;
 
     use super::*;
     use crate::head::Head;
     use crate::loops::BaseLoop;
-    use crate::tests::fixture::{LINEAGE, TestBackup};
+    use crate::tests::fixture::{IDENTITY, LINEAGE, TestBackup, empty_storage};
 
     const DAY: Duration = Duration::from_secs(86_400);
 
@@ -319,29 +315,13 @@ mod tests {
 
     fn archiver(backup: &TestBackup, local_time: Duration) -> Archiver {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-        let identity = Identity {
-            cluster: ClusterId(1),
-            node: NodeId(1),
-            incarnation: Incarnation(1),
-        };
-        let options = Options {
-            directory: "data".to_owned(),
-            identity,
-            group: GroupId(1),
-            configuration: Configuration::new([NodeId(1)], []).unwrap(),
-            wal: quorate_wal::Options {
-                segment_bytes: 16 << 10,
-                ..quorate_wal::Options::new(1)
-            },
-        };
-        let (storage, _) = Storage::open(Arc::clone(&disk), options).unwrap();
-
+        let storage = empty_storage(&disk);
         let setup = Setup {
             archive: backup.archive.clone(),
             url: "memory".to_owned(),
             policy: Policy::with_retention(DAY),
             auto_restore: false,
-            identity,
+            identity: IDENTITY,
             kind: None,
             disk,
             clock: Box::new(move || ClockReading {

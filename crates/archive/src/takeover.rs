@@ -17,7 +17,7 @@ use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::Backup;
 use quorate_node::timeouts::CHECK_BACKUP_EVERY;
 
-use crate::archive::{Archive, Tip};
+use crate::archive::{Archive, Tip, TipIdentity};
 use crate::error::ArchiveError;
 use crate::names::Lineage;
 use crate::objects::LogChunk;
@@ -34,7 +34,7 @@ pub struct Takeover {
 }
 
 struct Watched {
-    position: (Lineage, u64),
+    tip: TipIdentity,
     /// The end of the first read that returned this tip.
     since: Duration,
 }
@@ -121,13 +121,12 @@ impl Takeover {
         let Some(tip) = self.archive.newest_tip()?.filter(|tip| tip.is_open) else {
             return Ok(None);
         };
-        let position = (tip.lineage, tip.last);
         self.has_seen_writer |= self
             .watched
-            .take_if(|watched| watched.position != position)
+            .take_if(|watched| !tip.is_same_as(watched.tip))
             .is_some();
         let watched = self.watched.get_or_insert(Watched {
-            position,
+            tip: tip.identity(),
             since: (self.clock)(),
         });
         Ok(Some(OpenTip {

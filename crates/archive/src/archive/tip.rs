@@ -29,6 +29,16 @@ pub(crate) struct Tip {
     pub(crate) is_open: bool,
 }
 
+/// Identifies a tip, so that a later read can tell whether its writer is still running.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TipIdentity {
+    lineage: Lineage,
+    last: u64,
+    /// The CRC-32C of the last chunk, if it is readable. The number alone is not enough, because a running writer
+    /// reuses numbers after the backup location is replaced with an older copy.
+    checksum: Option<u32>,
+}
+
 /// A log chunk and its number within the lineage.
 pub(crate) struct NumberedChunk {
     pub(crate) number: u64,
@@ -140,6 +150,24 @@ impl Tip {
     pub(crate) fn last_chunk(&self) -> Option<&LogChunk> {
         let NumberedChunk { number, chunk } = self.newest_readable.as_ref().ok()?;
         (*number == self.last).then_some(chunk)
+    }
+
+    pub(crate) fn identity(&self) -> TipIdentity {
+        TipIdentity {
+            lineage: self.lineage,
+            last: self.last,
+            checksum: self.last_chunk().map(|chunk| crc32c::crc32c(&chunk.encode())),
+        }
+    }
+
+    /// Whether this is the tip that an `earlier` read returned. A chunk that has become corrupt counts as unchanged,
+    /// because corruption is no evidence of a running writer.
+    pub(crate) fn is_same_as(&self, earlier: TipIdentity) -> bool {
+        if (self.lineage, self.last) != (earlier.lineage, earlier.last) {
+            return false;
+        }
+        let checksum = self.identity().checksum;
+        checksum.is_none() || checksum == earlier.checksum
     }
 
     /// The newest readable chunk.

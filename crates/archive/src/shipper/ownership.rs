@@ -36,7 +36,7 @@ use std::time::Duration;
 use quorate_node::storage::predecessor::Predecessor;
 
 use super::{Source, read_recent};
-use crate::archive::{Base, NumberedChunk, Tip};
+use crate::archive::{Base, NumberedChunk, Tip, TipIdentity};
 use crate::error::ArchiveError;
 use crate::names::Lineage;
 use crate::objects::LogChunk;
@@ -83,10 +83,7 @@ struct Related<'a> {
 /// writer that is catching up writes chunks with old timestamps.
 #[derive(Debug)]
 struct LeaseTimer {
-    lineage: Lineage,
-    last_chunk: u64,
-    /// If the location's contents are replaced, a running writer can create another chunk with the same number.
-    checksum: u32,
+    tip: TipIdentity,
     /// The start of the second attempt that saw the chunk. The first attempt may have started long before the chunk
     /// was written, so counting from there would shorten the wait.
     started_at: Option<Duration>,
@@ -105,6 +102,8 @@ impl Ownership {
     /// Records a change of leadership.
     pub(super) fn start_term(&mut self) {
         self.refusals = None;
+        // A follower does not watch the tip, so the time between two terms proves nothing.
+        self.lease_timer = None;
     }
 
     /// Records that this member holds `lineage`: it has matched or written the last chunk.
@@ -125,6 +124,11 @@ impl Ownership {
         bases: &[Base],
         source: &Source<'_>,
     ) -> Result<Claim<'a>, ArchiveError> {
+        // A change ends the wait even if this attempt is refused for another reason. Otherwise an older copy of the
+        // backup location could bring the watched chunk back, and the time since would count as the writer's silence.
+        self.lease_timer
+            .take_if(|timer| !tips.iter().any(|tip| tip.is_same_as(timer.tip)));
+
         let mut related = Vec::new();
         // `is_of` selects the related lineages: the tip is readable, and has this cluster's ID and one of its data
         // directory IDs. Entries alone are not enough, because two new clusters can have identical logs.
@@ -254,13 +258,9 @@ impl Ownership {
         // The writer's lease applies, because its heartbeat interval may be longer than this member's.
         let lease = chunk.lease.unwrap_or(self.default_lease);
 
-        let checksum = crc32c::crc32c(&chunk.encode());
-        // A new chunk shows that the writer is running, and time spent watching another lineage proves nothing about
-        // this one. Both restart the wait.
+        // Time spent watching another lineage proves nothing about this one.
         if let Some(timer) = &mut self.lease_timer
-            && timer.lineage == tip.lineage
-            && timer.last_chunk == tip.last
-            && timer.checksum == checksum
+            && tip.is_same_as(timer.tip)
         {
             let started_at = *timer.started_at.get_or_insert(now);
             if now.saturating_sub(started_at) >= lease {
@@ -268,9 +268,7 @@ impl Ownership {
             }
         } else {
             self.lease_timer = Some(LeaseTimer {
-                lineage: tip.lineage,
-                last_chunk: tip.last,
-                checksum,
+                tip: tip.identity(),
                 started_at: None,
             });
         }

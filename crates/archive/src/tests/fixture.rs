@@ -11,8 +11,11 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use quorate_node::Machine;
+use quorate_node::codec::Incarnation;
+use quorate_node::codec::frame::ClusterId;
 use quorate_node::machine::{ApplyError, EncodeError, RestoreError, SnapshotError};
-use quorate_raft::EntryId;
+use quorate_node::storage::{Identity, Options, Storage};
+use quorate_raft::{Configuration, EntryId, GroupId, NodeId};
 use quorate_wal::locks::Mutex;
 use quorate_wal::{Disk, MemDisk};
 
@@ -24,6 +27,12 @@ use crate::{
 };
 
 pub(crate) const LINEAGE: Lineage = Lineage(1);
+
+pub(crate) const IDENTITY: Identity = Identity {
+    cluster: ClusterId(1),
+    node: NodeId(1),
+    incarnation: Incarnation(1),
+};
 
 pub(crate) struct TestBackup {
     pub(crate) archive: Archive,
@@ -66,6 +75,10 @@ impl TestBackup {
         self.bucket.objects.lock().insert(name, sealed);
     }
 
+    pub(super) fn remove_chunk(&self, number: u64) {
+        self.bucket.objects.lock().remove(&LINEAGE.log_object(number));
+    }
+
     pub(crate) fn truncate_chunk(&self, number: u64) {
         let mut objects = self.bucket.objects.lock();
         let bytes = objects.get_mut(&LINEAGE.log_object(number)).unwrap();
@@ -90,6 +103,21 @@ impl TestBackup {
     pub(crate) fn verify(&self) -> Survey {
         self.archive.verify(&mut |_| ControlFlow::Continue(())).unwrap()
     }
+}
+
+/// Creates the storage of the member [`IDENTITY`].
+pub(crate) fn empty_storage(disk: &Arc<dyn Disk>) -> Storage {
+    let options = Options {
+        directory: "data".to_owned(),
+        identity: IDENTITY,
+        group: GroupId(1),
+        configuration: Configuration::new([IDENTITY.node], []).unwrap(),
+        wal: quorate_wal::Options {
+            segment_bytes: 16 << 10,
+            ..quorate_wal::Options::new(1)
+        },
+    };
+    Storage::open(Arc::clone(disk), options).unwrap().0
 }
 
 /// The directory of a checked-in backup.
@@ -189,7 +217,8 @@ impl Bucket for MemoryBucket {
     }
 
     fn create_folder(&self, name: &str) -> Result<(), BucketError> {
-        unreachable!("unexpected creation of {name}")
+        assert!(*self.is_writable.lock(), "unexpected creation of {name}");
+        Ok(())
     }
 
     fn delete(&self, names: &[String]) -> Result<(), BucketError> {

@@ -2,6 +2,7 @@
 
 pub(crate) mod fixture;
 mod golden;
+mod lease_wait;
 mod takeover;
 
 use std::time::Duration;

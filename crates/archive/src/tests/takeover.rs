@@ -69,6 +69,32 @@ fn copy_of_a_running_cluster_writes_nothing() {
 }
 
 #[test]
+fn rewritten_last_chunk_shows_a_running_cluster() {
+    let backup = TestBackup::load();
+    let heartbeat = heartbeat_after(&backup.chunk(3));
+    backup.put_chunk(4, &heartbeat);
+    let (mut takeover, now) = watch(&backup);
+
+    *now.lock() = HOUR * 2;
+    backup.put_chunk(4, &heartbeat_after(&heartbeat));
+    backup.allow_writes();
+    takeover.close_for(SUCCESSOR, 1000).unwrap();
+    assert!(backup.archive.newest_tip().unwrap().unwrap().is_open);
+}
+
+#[test]
+fn corrupted_last_chunk_does_not_show_a_running_cluster() {
+    let backup = TestBackup::load();
+    let (mut takeover, now) = watch(&backup);
+
+    *now.lock() = HOUR;
+    backup.truncate_chunk(3);
+    backup.allow_writes();
+    takeover.close_for(SUCCESSOR, 1000).unwrap();
+    assert_eq!(backup.chunk(4).restored_as, Some(SUCCESSOR));
+}
+
+#[test]
 fn closing_chunk_matches_the_golden_file() {
     let bytes = closed_backup().chunk(4).encode();
     let hex = String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
