@@ -84,3 +84,15 @@ fn relocation_does_not_mix_backups_of_two_clusters() {
 fn another_chunk_with_the_same_number_restarts_the_lease_wait() {
     run_in("backup", 3369, 0);
 }
+
+/// The survivor had an uncommitted write at an index where the lost cluster had committed another entry.
+#[test]
+fn backup_need_not_contain_a_write_that_only_a_recovery_replayed() {
+    run_in("backup", 104_038, 0);
+}
+
+/// The witness's host ran on a copy of a full member's data directory.
+#[test]
+fn operator_does_not_name_a_witness_as_the_survivor() {
+    run_in("backup", 103_330, 0);
+}

@@ -114,7 +114,10 @@ impl Admin {
             (is_usable && data.cluster == cluster_id && data.last != EntryId::ZERO)
                 .then_some((data.last, host))
         };
-        self.listed_hosts(hosts).filter_map(last).max()
+        self.listed_hosts(hosts)
+            .filter(|host| !self.is_witness(hosts.host(*host).name))
+            .filter_map(last)
+            .max()
     }
 
     /// True if the survivor in a line is making a new cluster, or runs with the log that the line names.

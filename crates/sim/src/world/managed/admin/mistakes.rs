@@ -70,7 +70,7 @@ impl Admin {
         let data = own.volume.data()?;
         let can_survive = data.kind == MemberKind::Full && cluster.node(host).is_some();
         let is_plain = self.recovery.is_none() && self.twins.is_empty() && self.listed.contains(&own.name);
-        if !can_survive || !is_plain {
+        if !can_survive || !is_plain || self.is_witness(own.name) {
             return None;
         }
 

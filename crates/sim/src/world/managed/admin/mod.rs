@@ -154,7 +154,7 @@ impl Admin {
 
     pub(super) fn text(&self) -> String {
         let line = |name: &usize| {
-            let kind = if self.has_witness && *name == WITNESS {
+            let kind = if self.is_witness(*name) {
                 " witness"
             } else if self.has_standbys && *name >= FIRST_STANDBY {
                 " standby"
@@ -166,6 +166,11 @@ impl Admin {
         let is_listed = |recovery: &&Recovery| self.listed.contains(&name_in(&recovery.survivor));
         let recovery = self.recovery.iter().filter(is_listed).map(Recovery::to_string);
         self.listed.iter().map(line).chain(recovery).collect()
+    }
+
+    /// Whether the members file declares `name` a witness. Its host can still run on a copy of a full member's data.
+    fn is_witness(&self, name: usize) -> bool {
+        self.has_witness && name == WITNESS
     }
 
     pub(super) fn listed(&self) -> &BTreeSet<usize> {

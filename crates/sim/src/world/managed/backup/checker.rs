@@ -57,6 +57,9 @@ pub(super) struct Write {
     /// The first time at which any member has applied it, and that of its acknowledgment.
     pub(super) applied: Time,
     pub(super) acknowledged: Option<Time>,
+    /// False if only a recovery has replayed it. The cluster may then have committed another entry at this index.
+    /// Every entry in a backup has been applied by the leader that uploaded it.
+    pub(super) is_applied_by_member: bool,
 }
 
 /// A cluster that was created by a restore or by quorum loss recovery.
@@ -82,7 +85,23 @@ pub(super) struct Claims {
 }
 
 impl ContinuousBackup {
+    /// Records a committed write that a running member has applied.
     pub(in crate::world) fn note_applied(
+        &mut self,
+        env: &Environment,
+        cluster: &Cluster,
+        node: NodeId,
+        index: Index,
+        [before, after]: [Digest; 2],
+    ) {
+        self.note_write(env, cluster, node, index, [before, after]);
+        if let Some(write) = self.ledger.writes.get_mut(&after.value()) {
+            write.is_applied_by_member = true;
+        }
+    }
+
+    /// Records a write from the log of `node`, which may be uncommitted.
+    pub(in crate::world::managed) fn note_write(
         &mut self,
         env: &Environment,
         cluster: &Cluster,
@@ -97,6 +116,7 @@ impl ContinuousBackup {
                 index,
                 applied: env.now(),
                 acknowledged: None,
+                is_applied_by_member: false,
             };
             let ledger = &mut self.ledger;
             ledger.writes.entry(after.value()).or_insert(write);

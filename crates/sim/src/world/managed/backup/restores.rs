@@ -167,6 +167,7 @@ impl ContinuousBackup {
         let mut next = ledger
             .writes
             .values()
+            .filter(|it| it.is_applied_by_member)
             .filter(|it| (it.before, it.cluster) == (restored.state, cluster) && !ledger.has_copy);
         let is_known = last.map_or(restored.state == Digest::EMPTY.value(), |it| {
             it.cluster != cluster || it.index <= restored.last

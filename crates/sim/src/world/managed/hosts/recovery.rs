@@ -77,7 +77,7 @@ impl Hosts {
         let mut replay = replay_log(keyspace.empty_machine(env), &storage, &opened)?;
         // No member has applied the entries that were not committed.
         for (index, states) in replay.machine_mut().machine_mut().take_states() {
-            backup.note_applied(env, cluster, machine(host), index, states);
+            backup.note_write(env, cluster, machine(host), index, states);
         }
 
         Ok((
