@@ -29,7 +29,9 @@ struct Subject {
 
 impl Subject {
     async fn new() -> anyhow::Result<Self> {
-        let flags = format!("{TIMING} --snapshot-count 100 --snapshot-catchup-entries 10");
+        // Each snapshot seals a segment. With four segments of similar size, the member could merge them, and
+        // `FIRST_SEGMENT` would be gone.
+        let flags = format!("{TIMING} --snapshot-count 200 --snapshot-catchup-entries 10");
         let program = std::env::var_os("QUORATE_BAD_BITS_WRITER").map_or(binary().to_owned(), PathBuf::from);
         let mut writer = launch(&program, 1, &flags)?;
         writer.leader().await?;
@@ -81,7 +83,7 @@ impl Subject {
     }
 }
 
-/// Writes enough for several snapshots and a dictionary, and leaves some entries after the last snapshot.
+/// Writes enough for two snapshots and a dictionary, and leaves some entries after the last snapshot.
 async fn write(client: &Client) -> anyhow::Result<BTreeMap<String, String>> {
     let (mut keys, shared) = (BTreeMap::new(), Noise(0).text(5000));
     for number in 0..450 {
@@ -321,7 +323,8 @@ fn worse_damage_costs_the_records_that_it_has_hit() {
         (
             "no first segment",
             |dir| Ok(fs::remove_file(dir.join(FIRST_SEGMENT))?),
-            1..200,
+            // It holds the keys before the first snapshot, which are about 200.
+            1..250,
             true,
         ),
         (
