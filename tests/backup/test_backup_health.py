@@ -52,6 +52,30 @@ def test_unmounted_directory_is_reported_and_stays_empty(scenario: Scenario) -> 
     assert_output(cluster, cluster.wait_for_finding(node), "started without a backup URL")
 
 
+def test_backup_continues_after_replacing_all_members_while_unmounted(scenario: Scenario) -> None:
+    cluster = scenario.new_cluster()
+    cluster.is_managed = True
+    nodes = cluster.bootstrap("abc")
+    folder = scenario.workdir / "backup-1"
+    away = scenario.workdir / "away"
+    folder.rename(away)
+    folder.mkdir()
+    for node in nodes:
+        assert_reports(cluster, node, "is empty", "mount the same backup volume")
+        node.destroy()
+        cluster.start(node)
+        cluster.settle()
+    # The last replacement has met none of the original members.
+    cluster.transfer_leadership(nodes[-1])
+    assert_reports(cluster, nodes[-1], "create the subdirectory `lineage-000001`")
+    assert not list(folder.iterdir()), "a new member has written beneath the mount point"
+
+    away.replace(folder)
+    last = cluster.wait_for_backup()
+    assert cluster.spans() == [(1, 1, last)], f"the backup has a gap: {cluster.spans()}"
+    cluster.backup("verify")
+
+
 @with_stores(BUCKETS, quick="s3")
 def test_deleted_objects_are_reported_and_backup_resumes(scenario: Scenario) -> None:
     """First one log chunk is deleted, and later all objects."""

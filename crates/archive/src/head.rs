@@ -11,6 +11,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use quorate_node::codec::Incarnation;
 use quorate_node::codec::frame::ClusterId;
 use quorate_raft::Index;
 
@@ -25,6 +26,8 @@ use crate::objects::{LogChunk, Point, Recent, millis_of};
 pub(crate) struct Head {
     pub(crate) lineage: Lineage,
     pub(crate) cluster: ClusterId,
+    /// The data directory ID of the member that wrote the chunk.
+    pub(crate) writer: Option<Incarnation>,
     /// The number of the next chunk, and the total size of the entries before it.
     pub(crate) next: Cursor,
     /// The index of the last entry.
@@ -52,6 +55,7 @@ impl Head {
         Self {
             lineage,
             cluster: chunk.writer.cluster,
+            writer: chunk.writer.directories.first().copied(),
             next: Cursor {
                 object: number + 1,
                 bytes: chunk.bytes_through(),

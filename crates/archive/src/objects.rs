@@ -42,7 +42,7 @@ use crate::names::Lineage;
 pub(crate) struct Writer {
     /// The cluster ID. Clusters with the same settings have the same ID.
     pub(crate) cluster: ClusterId,
-    /// The random IDs of the members' data directories, as far as the writing member knows them.
+    /// The random IDs of the members' data directories, as far as the writing member knows them. Its own is first.
     pub(crate) directories: Vec<Incarnation>,
 }
 

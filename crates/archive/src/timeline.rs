@@ -42,7 +42,7 @@ pub(crate) struct Timeline {
     safe: Index,
     /// The highest index that was ever safe. The points up to it are forgotten.
     highest_safe: Index,
-    /// The time at which the first write became safe.
+    /// The time at which this member first learned of a safe write.
     began: Option<SystemTime>,
     /// If the backup has lost writes that were safe, the time from which writes are missing.
     lost_since: Option<SystemTime>,
@@ -104,7 +104,7 @@ impl Timeline {
         if has_backup && covers_earlier_writes {
             self.highest_safe = index;
             self.lost_since = None;
-            self.began.get_or_insert(now);
+            self.note_had_backup(now);
             self.points.retain(|point| point.index > index);
         }
 
@@ -114,6 +114,11 @@ impl Timeline {
             self.safe,
             self.highest_safe
         );
+    }
+
+    /// Records that a write has been safe, possibly before this member joined. This makes no write safe.
+    pub(crate) fn note_had_backup(&mut self, now: SystemTime) {
+        self.began.get_or_insert(now);
     }
 
     /// Records that nothing after `last` can be restored. `None` means that nothing can be restored at all.

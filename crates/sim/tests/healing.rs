@@ -96,3 +96,9 @@ fn backup_need_not_contain_a_write_that_only_a_recovery_replayed() {
 fn operator_does_not_name_a_witness_as_the_survivor() {
     run_in("backup", 103_330, 0);
 }
+
+/// The new leader had met none of the members that the last log chunk listed.
+#[test]
+fn backup_continues_after_all_members_were_replaced_during_an_outage() {
+    run_in("backup", 102_947, 0);
+}

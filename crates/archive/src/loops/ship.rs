@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_node::codec::Incarnation;
 use quorate_node::health::TICK;
 use quorate_node::storage::KnownPeers;
 use quorate_raft::{MemberKind, RoleKind, Status, Term};
@@ -104,11 +105,12 @@ impl ShipLoop {
         let last_shipped_point = tracker.head().map(|head| head.reached.index);
         let points = tracker.timeline.points(last_shipped_point, present);
         let predecessor = tracker.predecessor;
+        let shared_directory = tracker.shared_directory;
         let had_backup = tracker.timeline.had_backup();
         drop(tracker);
 
         let source = Source {
-            writer: &writer_identity(&member.setup, status),
+            writer: &writer_identity(&member.setup, status, shared_directory),
             predecessor,
             log: &member.log,
             // Beyond the durable index, this member's disk may still hold entries other than the committed ones.
@@ -178,7 +180,7 @@ fn follower_access_error(archive: &Archive) -> Option<ArchiveError> {
 
 /// The identity recorded in each chunk. Clusters with the same settings have the same cluster ID, so a leader
 /// recognizes its cluster's chunks by a data directory ID that both identities contain.
-fn writer_identity(setup: &Setup, status: &Status) -> Writer {
+fn writer_identity(setup: &Setup, status: &Status, shared_directory: Option<Incarnation>) -> Writer {
     let mut directories = vec![setup.identity.incarnation];
     // If the peers cannot be read, fewer chunks are recognized, but never those of an unrelated cluster.
     if let Ok(peers) = KnownPeers::open(Arc::clone(&setup.disk), "") {
@@ -187,6 +189,11 @@ fn writer_identity(setup: &Setup, status: &Status) -> Writer {
         nodes.sort_by_key(|node| !status.configuration.is_member(*node));
         let others = nodes.iter().filter_map(|node| peers.incarnation_of(*node));
         directories.extend(others.take(MAX_DIRECTORIES - 1));
+    }
+    // If all members were replaced during a backup outage, this one knows no other ID in the last chunk.
+    if let Some(shared_directory) = shared_directory.filter(|id| !directories.contains(id)) {
+        directories.truncate(MAX_DIRECTORIES - 1);
+        directories.push(shared_directory);
     }
     Writer {
         cluster: setup.identity.cluster,

@@ -19,6 +19,7 @@ mod warnings;
 
 use std::time::{Duration, SystemTime};
 
+use quorate_node::codec::Incarnation;
 use quorate_node::health::{BackupReport, Finding, Verdict};
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_raft::{EntryId, Index, NodeId, Status, Term};
@@ -39,6 +40,9 @@ pub(crate) struct Tracker {
     pub(crate) timeline: Timeline,
     /// The cluster from which this one was restored or recovered, and whose backup location it may take over.
     pub(crate) predecessor: Option<Predecessor>,
+    /// The data directory ID that every leader lists in its log chunks, even after that member has left. It always
+    /// originates from a head, so it cannot make this cluster related to another one.
+    pub(crate) shared_directory: Option<Incarnation>,
     /// Why this member, as a follower, cannot access the backup directory.
     pub(crate) access_error: Option<ArchiveError>,
     /// The problem reported at the last tick.
@@ -95,6 +99,7 @@ impl Tracker {
         Self {
             timeline,
             predecessor,
+            shared_directory: None,
             access_error: None,
             problem: None,
             agreement: Agreement::new(Self::url_checksum(&url), settings),
@@ -178,6 +183,10 @@ impl Tracker {
             self.timeline.note_limit(None);
         }
         leading.record(task, error, now);
+        // A known ID is kept, so that expiry still recognizes this cluster's earlier lineages.
+        if let Some(head) = leading.head {
+            self.shared_directory = self.shared_directory.or(head.writer);
+        }
 
         // Without a check result, nothing shows that writes have become safe or were lost.
         let Some(check) = &leading.check else {
@@ -210,6 +219,8 @@ impl Tracker {
             auto_restore: self.agreement.own.auto_restore,
             verified_objects: self.verified.map_or(0, |verified| verified.log_objects),
             verified_digest: self.verified.map(|verified| verified.digest),
+            had_backup: self.timeline.had_backup(),
+            shared_directory: self.shared_directory,
         }
     }
 
@@ -245,8 +256,21 @@ impl Tracker {
             // A known value is kept, so that a peer which reports none cannot erase it.
             self.predecessor = self.predecessor.or(member.backup.predecessor);
 
-            // Only the leader checks the bucket. A follower may still report an index that is no longer safe.
+            // The leader reports a safe index of zero while the backup volume is unmounted. A member that joins then
+            // would otherwise mistake the empty mount point for a new location, and write to its own disk.
+            if member.backup.had_backup {
+                self.timeline.note_had_backup(now);
+            }
+
+            // A follower's value may be outdated, so it is used only if there is no other. A member that is still
+            // uploading keeps its own, which may be all that relates its next chunk to the previous one.
             let is_leader = leader == Some(*node);
+            let follows_peer = is_leader && self.leading.is_none();
+            if follows_peer || self.shared_directory.is_none() {
+                self.shared_directory = member.backup.shared_directory.or(self.shared_directory);
+            }
+
+            // Only the leader checks the bucket. A follower may still report an index that is no longer safe.
             if is_leader {
                 // `archived_index` is the peer's safe index, or zero without a recent report. `note_safe` never lowers
                 // the local one, so after a loss a follower relies on the lag that the leader reports.

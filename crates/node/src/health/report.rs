@@ -14,8 +14,8 @@ use quorate_raft::{Index, NodeId};
 use super::disk_space::DiskSpace;
 use super::finding::{Cause, Effect, Finding};
 use crate::clock::micros;
-use crate::codec::DecodeError;
 use crate::codec::frame::ClusterId;
+use crate::codec::{DecodeError, Incarnation};
 use crate::contract::Program;
 use crate::storage::predecessor::Predecessor;
 
@@ -77,6 +77,10 @@ pub struct BackupReport {
     pub verified_objects: u64,
     /// A hash of the names, sizes and versions of those objects and of that full backup.
     pub verified_digest: Option<u64>,
+    /// True if the cluster has ever had a restorable backup at this URL.
+    pub had_backup: bool,
+    /// The data directory ID that every leader lists in its log chunks, even after that member has left.
+    pub shared_directory: Option<Incarnation>,
 }
 
 /// What a member hears of another.
@@ -124,6 +128,8 @@ impl Report {
             backup_auto_restore: self.backup.auto_restore,
             backup_verified_objects: self.backup.verified_objects,
             backup_verified_digest: self.backup.verified_digest,
+            had_backup: self.backup.had_backup,
+            backup_shared_directory: self.backup.shared_directory.map(|id| id.0.to_le_bytes().to_vec()),
             predecessor: self.backup.predecessor.map_or(Vec::new(), |it| {
                 let end = it.end.into_iter().flat_map(<[u64; 2]>::from);
                 std::iter::once(it.cluster.0).chain(end).collect()
@@ -189,6 +195,11 @@ impl Report {
                 auto_restore: wire.backup_auto_restore,
                 verified_objects: wire.backup_verified_objects,
                 verified_digest: wire.backup_verified_digest,
+                had_backup: wire.had_backup,
+                shared_directory: wire
+                    .backup_shared_directory
+                    .as_deref()
+                    .and_then(decode_incarnation),
                 lag: Duration::from_micros(wire.backup_lag),
                 predecessor: wire.predecessor.split_first().map(|(cluster, end)| Predecessor {
                     cluster: ClusterId(*cluster),
@@ -197,6 +208,10 @@ impl Report {
             },
         })
     }
+}
+
+fn decode_incarnation(bytes: &[u8]) -> Option<Incarnation> {
+    Some(Incarnation(u128::from_le_bytes(bytes.try_into().ok()?)))
 }
 
 /// Times are in microseconds.
@@ -257,6 +272,11 @@ struct WireReport {
     disk_space: Option<WireDiskSpace>,
     #[prost(string, optional, tag = "30")]
     engine_version: Option<String>,
+    #[prost(bool, tag = "31")]
+    had_backup: bool,
+    /// 16 bytes, in little-endian order.
+    #[prost(bytes = "vec", optional, tag = "32")]
+    backup_shared_directory: Option<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

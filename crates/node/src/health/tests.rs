@@ -654,6 +654,21 @@ fn disk_space_and_backup_settings_are_written_as_in_the_golden_file() {
 }
 
 #[test]
+fn backup_writer_is_written_as_in_the_golden_file() {
+    let report = Report {
+        backup: BackupReport {
+            had_backup: true,
+            shared_directory: Some(crate::codec::Incarnation(0x0102)),
+            ..BackupReport::default()
+        },
+        ..Report::default()
+    };
+    let bytes = report.encode();
+    check_golden("health-report-backup-writer-v1.txt", [&bytes]);
+    assert_eq!(Report::decode(&bytes), Ok(report));
+}
+
+#[test]
 fn a_report_stays_within_its_bound_and_has_no_control_characters() {
     let finding = Finding::new(NodeId(1), Cause::Other, Effect::Warning, "\u{1b}\n€".repeat(1000));
     let many = || (0..1000).map(|id| NodeId(u64::MAX - id));

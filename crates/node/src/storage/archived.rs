@@ -22,8 +22,8 @@ pub struct Archived {
     pub url_checksum: u32,
     /// The highest index that has been in that backup.
     pub safe: u64,
-    /// The time at which the first write was in it, or 0. If it is set, a member that starts without a backup in its
-    /// settings reports that in its health.
+    /// The time at which this member learned that it has held a write, or 0. If it is set, a member that starts without
+    /// a backup in its settings reports that in its health.
     pub began: u64,
     /// The last time at which the member had all committed entries. Entries that it applies while catching up may have
     /// been written as early as this.
