@@ -108,6 +108,11 @@ impl History<'_> {
         let Some(end) = self.tip.and_then(Tip::last_chunk) else {
             return false;
         };
+        // A last chunk that is older than the base may be left over from a backup that was overwritten. The chunks
+        // before it can then reach further.
+        if end.last() < newest_base.index || end.as_of < newest_base.time {
+            return false;
+        }
 
         match moment {
             Moment::Latest => false,

@@ -102,3 +102,11 @@ fn operator_does_not_name_a_witness_as_the_survivor() {
 fn backup_continues_after_all_members_were_replaced_during_an_outage() {
     run_in("backup", 102_947, 0);
 }
+
+/// The operator copied a backup over an older one that had more chunks.
+#[test]
+fn leftover_chunks_do_not_hide_restorable_revisions() {
+    for seed in [109_452, 110_595] {
+        run_in("backup", seed, 0);
+    }
+}

@@ -71,6 +71,16 @@ fn closing_chunk_does_not_hide_corrupt_chunk() {
 }
 
 #[test]
+fn outdated_last_chunk_does_not_hide_restorable_revisions() {
+    // Copying a backup over one with more chunks leaves the surplus chunks in place.
+    let backup = TestBackup::load();
+    backup.put_chunk(4, &heartbeat_after(&backup.chunk(0)));
+
+    assert_eq!(backup.verify().spans[0].last.revision, 30);
+    assert_eq!(backup.restore(Moment::Revision(30)), Ok(30));
+}
+
+#[test]
 fn intact_closed_lineage_is_restored() {
     let backup = TestBackup::load();
     backup.put_chunk(4, &closing_chunk_after(&backup.chunk(3)));
