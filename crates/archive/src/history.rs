@@ -108,6 +108,10 @@ impl History<'_> {
         let Some(end) = self.tip.and_then(Tip::last_chunk) else {
             return false;
         };
+        // The writer of a closing chunk may have skipped a corrupt chunk, which may since have been repaired.
+        if !end.accounts_for_earlier_chunks() {
+            return false;
+        }
         // A last chunk that is older than the base may be left over from a backup that was overwritten. The chunks
         // before it can then reach further.
         if end.last() < newest_base.index || end.as_of < newest_base.time {

@@ -106,7 +106,11 @@ fn backup_continues_after_all_members_were_replaced_during_an_outage() {
 /// The operator copied a backup over an older one that had more chunks.
 #[test]
 fn leftover_chunks_do_not_hide_restorable_revisions() {
-    for seed in [109_452, 110_595] {
-        run_in("backup", seed, 0);
-    }
+    run_in("backup", 109_452, 0);
+}
+
+/// A leader closed the lineage after a corrupt chunk, which the operator then replaced with an intact copy.
+#[test]
+fn closing_chunk_does_not_hide_repaired_chunk() {
+    run_in("backup", 110_595, 0);
 }

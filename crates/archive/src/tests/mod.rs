@@ -81,6 +81,15 @@ fn outdated_last_chunk_does_not_hide_restorable_revisions() {
 }
 
 #[test]
+fn closing_chunk_does_not_hide_repaired_chunk() {
+    // The lineage was closed while chunk 3 was corrupt.
+    let backup = TestBackup::load();
+    backup.put_chunk(4, &closing_chunk_after(&heartbeat_after(&backup.chunk(2))));
+
+    assert_eq!(backup.restore(Moment::Revision(30)), Ok(30));
+}
+
+#[test]
 fn intact_closed_lineage_is_restored() {
     let backup = TestBackup::load();
     backup.put_chunk(4, &closing_chunk_after(&backup.chunk(3)));
