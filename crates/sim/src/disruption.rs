@@ -7,16 +7,14 @@
 //!   What happens to other nodes is no reason. A report that the leader is gone changes no term (ADR 0009).
 //! - A node that learns its timeout may take its leader for gone once a heartbeat is four ticks late (ADR 0061).
 //! - A node asks for pre-votes before it campaigns, unless a leader told it to campaign.
-//! - A leader steps down because of its stalled disk only after a peer has stored an entry appended during the stall.
 //!
 //! A node that breaks these rules harms no data, so no other check would notice it: it only keeps the cluster from
 //! working. Time is counted in ticks of the node's own clock.
 
 use quorate_node::driver::DriverInput;
-use quorate_raft::event::StepDown;
 use quorate_raft::invariants::View;
-use quorate_raft::message::{AppendEntriesResponse, Campaign, Message, PreVerdict};
-use quorate_raft::{Envelope, Event, Index, NodeId, RoleKind, Term};
+use quorate_raft::message::{Campaign, Message, PreVerdict};
+use quorate_raft::{Envelope, Event, NodeId, RoleKind, Term};
 
 use crate::invariant::{Invariant, Violation};
 use crate::ports::Input;
@@ -31,12 +29,6 @@ pub(crate) struct DisruptionCheck {
     heard: Option<HeardLeader>,
     /// True if the node has asked for pre-votes and has taken no other role since.
     asked: bool,
-    /// The end of the log when the disk last responded.
-    last_at_sync: Index,
-    /// The latest entry that a peer has acknowledged, with the term of the acknowledgment.
-    stored_by_peer: (Term, Index),
-    /// True if that entry was after `last_at_sync` when this node last began a leadership transfer.
-    peer_disk_worked: bool,
     turn: TurnInputs,
 }
 
@@ -56,8 +48,6 @@ struct TurnInputs {
     heard: Option<HeardLeader>,
     /// True if the node was told to campaign, in its own term or a later one.
     called: bool,
-    /// The end of the log before this turn, if the disk has responded.
-    last_at_sync: Option<Index>,
     /// The peers whose processes are gone.
     gone: Vec<NodeId>,
     /// The messages with terms that the node has not seen, in order.
@@ -79,9 +69,6 @@ impl DisruptionCheck {
             least_timeout: election_ticks,
             heard: None,
             asked: false,
-            last_at_sync: Index::ZERO,
-            stored_by_peer: (Term::ZERO, Index::ZERO),
-            peer_disk_worked: false,
             turn: TurnInputs::default(),
         }
     }
@@ -93,21 +80,12 @@ impl DisruptionCheck {
 
     /// Records an input for the core's next turn. `before` is the state of the core.
     pub(crate) fn given(&mut self, before: &View, input: &Input) {
-        // Acknowledgments from an earlier term are no evidence.
-        self.stored_by_peer = self.stored_by_peer.max((before.term, Index::ZERO));
         if let DriverInput::Receive(envelope) = input {
             self.turn.receive(before.term, envelope);
-            if let Message::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) =
-                envelope.message
-            {
-                self.stored_by_peer = self.stored_by_peer.max((envelope.term, match_index));
-            }
         } else if matches!(input, DriverInput::Tick) {
             self.turn.tick();
         } else if let DriverInput::PeerGone(peer) = input {
             self.turn.gone.push(*peer);
-        } else if matches!(input, DriverInput::Persisted(_)) {
-            self.turn.last_at_sync = Some(before.last.index);
         }
     }
 
@@ -123,9 +101,7 @@ impl DisruptionCheck {
         let leader_to_respect = self.leader_to_respect(&turn);
         for event in &step.events {
             self.observe(after.id, event, &turn, leader_to_respect)?;
-            self.check_handover(after, event)?;
         }
-        self.last_at_sync = turn.last_at_sync.unwrap_or(self.last_at_sync);
         if let Some(heard) = leader_to_respect {
             step.sends
                 .iter()
@@ -134,26 +110,6 @@ impl DisruptionCheck {
         }
         self.heard = self.now_heard(after, &turn);
         Ok(())
-    }
-
-    fn check_handover(&mut self, after: &View, event: &Event) -> Result<(), Violation> {
-        if matches!(event, Event::TransferStarted { .. }) {
-            let (_, stored) = self.stored_by_peer;
-            self.peer_disk_worked = stored > self.last_at_sync;
-        }
-        let steps_down = matches!(
-            event,
-            Event::SteppedDown {
-                reason: StepDown::StalledDisk,
-                ..
-            }
-        );
-        Invariant::LeaderSheltered.require(!steps_down || self.peer_disk_worked, || {
-            format!(
-                "{} stepped down because of its stalled disk, without evidence that a peer's disk works",
-                after.id
-            )
-        })
     }
 
     fn check_suspicion(&self, node: NodeId, leader: NodeId, turn: &TurnInputs) -> Result<(), Violation> {

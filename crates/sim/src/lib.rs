@@ -78,9 +78,11 @@ mod server;
 mod shrink;
 mod soak;
 mod spec_trace;
+mod stall_handover;
 mod testkit;
 mod trace;
 mod uplink;
+mod witness_copies;
 mod world;
 
 pub use testkit::{Counterexample, InvariantResult, Random, Simulation, Summary};

@@ -47,6 +47,8 @@ use crate::read_quorum::ReadQuorumCheck;
 use crate::replicated::Replicated;
 use crate::rng::{Chance, Rng, Stream};
 use crate::schedule::Time;
+use crate::stall_handover::StallHandoverCheck;
+use crate::witness_copies::WitnessCopiesCheck;
 use crate::world::{Health, OperatorFiles};
 
 /// The number of a node's process. Events meant for an earlier process are dropped.
@@ -149,6 +151,8 @@ pub(crate) struct Process {
     disruption: DisruptionCheck,
     campaign_deadline: CampaignDeadline,
     read_quorum: ReadQuorumCheck,
+    stall_handover: StallHandoverCheck,
+    witness_copies: WitnessCopiesCheck,
     pub(crate) admission: Admission,
     /// The record of its start, and of a leader that it has refused.
     pub(crate) progress: ProgressFile,
@@ -288,7 +292,12 @@ impl Server {
             disruption.allow_suspicion(profile.heartbeat_ticks);
         }
         let campaign_deadline = CampaignDeadline::new(self.kind, profile.election_ticks);
-        self.process = Some(Process::new(member, disruption, campaign_deadline));
+        self.process = Some(Process::new(
+            member,
+            disruption,
+            campaign_deadline,
+            profile.election_ticks,
+        ));
         Ok(())
     }
 
@@ -525,6 +534,7 @@ impl Process {
         member: Member<Replicated, Caller>,
         disruption: DisruptionCheck,
         campaign_deadline: CampaignDeadline,
+        election_ticks: u32,
     ) -> Self {
         let Member { node, storage, .. } = member;
         let outbox = Outbox::default();
@@ -557,6 +567,8 @@ impl Process {
             disruption,
             campaign_deadline,
             read_quorum: ReadQuorumCheck::default(),
+            stall_handover: StallHandoverCheck::new(election_ticks),
+            witness_copies: WitnessCopiesCheck::new(election_ticks),
             outcomes: Outcomes::default(),
             steps: 0,
             since_upkeep: None,
@@ -574,6 +586,8 @@ impl Process {
             self.outcomes.given(&input);
             self.campaign_deadline.given(&input);
             self.read_quorum.given(&input);
+            self.stall_handover.given(&self.view, &input);
+            self.witness_copies.given(&self.view, &input);
             self.driver.handle(input);
         }
         self.driver.flush();
@@ -595,6 +609,10 @@ impl Process {
         self.disruption.turned(&self.view, step)?;
         self.outcomes.turned(&self.view, outputs)?;
         self.read_quorum.turned(&self.view, stable_members, &step.sends)?;
+        self.stall_handover
+            .turned(self.view.id, stable_members, &step.events)?;
+        self.witness_copies
+            .turned(self.driver.node(), stable_members, &step.sends)?;
         self.campaign_deadline
             .turned(self.driver.node(), stable_members, step)
     }
