@@ -272,6 +272,8 @@ mutants! {
     M215 Keyspace "A snapshot sender answers a request again after answering it in advance.";
     M216 Limping "Health reports are sent less often than the health timeout.";
     M217 Snapshot "A metadata file that is overwritten in place is not synced.";
+    M218 Append "A witness is sent entries that the leader has not synced, although its disk works.";
+    M219 Limping "A leader with a stalled disk counts on the vote of an unreachable member.";
 }
 
 impl fmt::Display for Mutant {

@@ -15,6 +15,7 @@ pub(crate) mod progress;
 pub(crate) mod reads;
 pub(crate) mod replicate;
 mod stall_probe;
+mod witnesses;
 
 use std::collections::BTreeMap;
 
@@ -334,36 +335,6 @@ impl Leader {
             while progress.wants_append(last, max_inflight) && send_append(core, replica, progress) {}
             tell_commit(core, *peer, progress);
         }
-    }
-
-    /// The last index that witnesses are sent; `None` if there are no witnesses.
-    ///
-    /// An entry that only this leader and witnesses store is committed, but only one disk has its command. If
-    /// that disk is lost, so is the command, and nobody else can lead. So a witness gets an entry only when
-    /// all full voters that keep up have it.
-    ///
-    /// If no other full voter keeps up, the entry must be on the disk of one full voter, which may be this
-    /// leader. Otherwise a crash could take the entry from every node that has its command, while the witness
-    /// still knows of it and denies all of them its vote for ever.
-    fn witness_limit(&self, core: &Core) -> Option<Index> {
-        let timeout = core.config.election_ticks;
-        let configuration = core.configuration();
-        // Every witness has a description, but one that was removed may still be sent the log.
-        if configuration.described().is_empty() && self.removed_members.is_empty() {
-            return None;
-        }
-        let full_voter = |node| configuration.is_voter(node) && configuration.kind(node) == MemberKind::Full;
-        let voters = || self.progress.iter().filter(|(node, _)| full_voter(**node));
-        let keeping_up = voters()
-            .filter(|(_, progress)| progress.keeps_up(timeout))
-            .map(|(_, progress)| progress.match_index());
-        let own = full_voter(core.id()).then(|| core.log.durable_index());
-        let on_a_disk = voters()
-            .map(|(_, progress)| progress.match_index())
-            .chain(own)
-            .max();
-        // Without any full voter a witness gets nothing, whereas `None` would mean that there is no limit.
-        keeping_up.min().or(on_a_disk).or(Some(Index::ZERO))
     }
 
     /// Ends this leadership and refuses the reads that wait for it, so that nobody waits in vain.

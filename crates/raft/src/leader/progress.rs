@@ -340,11 +340,9 @@ impl Progress {
         !self.gone && self.is_active(election_ticks)
     }
 
-    /// True if this leader cannot send new entries to the follower, although another leader might: the follower is
-    /// silent but not known to be gone, or it first needs data from this leader's disk.
-    pub(crate) fn is_out_of_reach(&self, election_ticks: u32) -> bool {
-        let needs_disk = self.reading || self.snapshot_id().is_some();
-        !self.gone && (needs_disk || !self.is_active(election_ticks))
+    /// True if the follower needs older data from this leader's disk before it can be sent new entries.
+    pub(crate) fn waits_for_leader_disk(&self) -> bool {
+        self.reading || self.snapshot_id().is_some()
     }
 
     /// A regular heartbeat is sent. Its answer will show whether an append was lost.

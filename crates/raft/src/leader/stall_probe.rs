@@ -5,8 +5,11 @@
 //! therefore appends an empty entry during its stall. If that probe commits, a quorum has stored it without the
 //! leader, and that quorum can also elect a successor.
 //!
-//! The probe cannot reach a voter that is partitioned from the leader or needs older data from the stalled disk.
-//! Waiting for that voter could block writes forever, so its disk is assumed to work if another voter's does.
+//! The probe cannot reach a voter that needs older data from the stalled disk. Waiting for that voter could block
+//! writes forever, so its disk is assumed to work if it responds to heartbeats and another voter's disk works.
+//!
+//! An unreachable voter never counts. If it is down, no successor can be elected, and stepping down would also stop
+//! reads. A caller that knows that a successor can reach the voter requests a leadership transfer itself.
 
 use crate::core::Core;
 use crate::entry::Payload;
@@ -42,7 +45,7 @@ impl Leader {
     pub(super) fn tick_stall_probe(&mut self, core: &mut Core) {
         let index = self.stall_probe.index;
         if let Some(ticks) = self.stall_probe.passed_ticks {
-            // A probe stops passing if a voter that was out of reach turns out to be gone or stalled.
+            // A probe stops passing if a voter that it relies on becomes unreachable or turns out to be stalled.
             self.stall_probe.passed_ticks = if self.has_probe_passed(core) {
                 Some(ticks.saturating_add(1))
             } else {
@@ -62,11 +65,13 @@ impl Leader {
         }
     }
 
-    /// True if some voters have stored the probe, and form a quorum with those that it cannot reach.
+    /// True if some voters have stored the probe, and form a reachable quorum with those that it cannot be sent to.
     fn has_probe_passed(&self, core: &Core) -> bool {
         let members = core.configuration();
         let has_stored = |peer: &Progress| peer.match_index() >= self.stall_probe.index;
-        let may_work = |peer: &Progress| has_stored(peer) || peer.is_out_of_reach(core.config.election_ticks);
+        let may_work = |peer: &Progress| {
+            peer.is_there(core.config.election_ticks) && (has_stored(peer) || peer.waits_for_leader_disk())
+        };
 
         let mut peers = self.progress.iter();
         let is_stored = peers.any(|(node, peer)| members.is_voter(*node) && has_stored(peer));
