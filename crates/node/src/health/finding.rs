@@ -294,6 +294,10 @@ causes! {
     MigrationEnded = "migration_ended",
         "Stop this cluster. After a forced rollback, first save a snapshot of it, because it may have writes that \
          the other cluster lacks.";
+    /// A witness has helped to commit entries that only one full member has on disk.
+    SingleCopy = "single_copy",
+        "Losing that member's disk would lose acknowledged writes. Start, repair or add another full member, \
+         which then catches up automatically.";
 }
 
 impl Finding {

@@ -36,6 +36,7 @@ mod links;
 mod losses;
 mod monitor;
 mod own;
+mod redundancy;
 mod report;
 mod report_pace;
 pub mod space_alarm;

@@ -11,6 +11,7 @@ use super::finding::{Cause, Effect, Finding, Span};
 use super::lag::Lag;
 use super::losses::Losses;
 use super::monitor::Sample;
+use super::redundancy::Redundancy;
 
 /// Measures how long a member's work has been waiting.
 #[derive(Debug, Default)]
@@ -48,6 +49,7 @@ pub(super) struct Waits {
     leaderless: Option<Duration>,
     /// The index up to which the leader has committed.
     committed: Index,
+    redundancy: Redundancy,
 }
 
 impl Timers {
@@ -98,12 +100,14 @@ impl Timers {
                 .leaderless_since
                 .map(|since| now.saturating_sub(since).min(awake)),
             committed,
+            redundancy: Redundancy::of(status),
         }
     }
 }
 
 impl Waits {
-    /// True if there is no leader, or if work on which writes depend has been waiting for `limit`.
+    /// True if there is no leader, if the number of copies is unknown, or if work on which writes depend has been
+    /// waiting for `limit`.
     pub(super) fn raise_doubt(&self, limit: Duration) -> bool {
         let threads = [self.log, self.apply_thread, self.main_loop];
         let entries = [
@@ -113,7 +117,9 @@ impl Waits {
             self.unapplied,
             self.losing,
         ];
-        self.leaderless.is_some() || threads.iter().chain(&entries).any(|wait| *wait >= limit)
+        self.leaderless.is_some()
+            || self.redundancy == Redundancy::Unknown
+            || threads.iter().chain(&entries).any(|wait| *wait >= limit)
     }
 
     /// The member's troubles, given that no work may wait for `timeout`.
@@ -140,6 +146,7 @@ impl Waits {
         if findings.iter().all(|finding| finding.cause != Cause::DiskFull) {
             findings.extend(sample.space.and_then(|gauge| gauge.finding(member)));
         }
+        findings.extend(self.redundancy.finding(member));
         findings
     }
 
