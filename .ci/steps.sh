@@ -4,7 +4,7 @@
 
 quorate=$target/release/quorate
 rig=$target/release/rig
-releases=(5410fcf 8922ebc 172da0d7 0c4710a5)
+releases=(5410fcf 8922ebc 172da0d7 0c4710a5 cf3fb8d5)
 # The other targets take minutes to build: docs/internals/fuzzing.md.
 fuzz_targets=(peer command wal bbolt snapshot stored store segments lab archive)
 
@@ -199,7 +199,7 @@ step_secure_all() {
     cp -r tests/clients/js "$scratch/secure-js" || return
     check "npm installs etcd3" npm install --silent --prefix "$scratch/secure-js" --ignore-scripts || return
     NODE_PATH=$scratch/secure-js/node_modules scenarios "all secure scenarios" 1800 tests/secure -n 4 \
-        --old-quorate="$scratch/${releases[-1]}/quorate"
+        --old-quorate="$scratch/${releases[3]}/quorate"
 }
 
 # The Kubernetes API server connects with issued credentials.
@@ -220,7 +220,7 @@ step_recover() { needs openssl && build_release && scenarios "quorate recover" 9
 step_recover_all() {
     needs openssl etcdctl:etcd-client etcd:etcd-server && step_build_releases && build_release || return
     scenarios "all recovery scenarios" 1800 tests/recovery -m "not heavy" -n 4 \
-        --old-quorate="$scratch/${releases[-1]}/quorate"
+        --old-quorate="$scratch/${releases[3]}/quorate"
 }
 
 # Backups go from etcd to Quorate and back, and so does a running cluster.
@@ -420,12 +420,13 @@ step_upgrade() {
     check "upgrade from 0.1.1" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[1]}/quorate" "$quorate"
     check "upgrade from 0.2.0" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[2]}/quorate" "$quorate"
     check "upgrade from 0.2.1" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[3]}/quorate" "$quorate"
+    check "upgrade from 0.2.2" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[4]}/quorate" "$quorate"
 }
 
 # Reads, failover, lease renewals, health reports and snapshot transfers work beside the previous release.
 step_mixed() {
     step_build_releases && build_release || return
-    scenarios "mixed-version clusters" 900 tests/mixed -n 2 --old-quorate="$scratch/${releases[-1]}/quorate"
+    scenarios "mixed-version clusters" 900 tests/mixed -n 2 --old-quorate="$scratch/${releases[3]}/quorate"
 }
 
 # `cargo install --git` works.
@@ -588,7 +589,7 @@ for_arm64() (
 
 # The Debian package under a real systemd with control groups of version 2, in an emulated machine.
 step_systemd() {
-    local old=$scratch/${releases[-1]} files=$scratch/vm
+    local old=$scratch/${releases[3]} files=$scratch/vm
     needs_namespaces && needs qemu-system-x86_64:qemu-system-x86 mmdebstrap mke2fs:e2fsprogs && needs_mdbook || return
     step_build_releases && needs_migration && packaging/build release && mkdir "$files" || return
     cp /usr/bin/etcd /lib/systemd/system/etcd.service "$files" || return
@@ -656,7 +657,7 @@ step_kubernetes() {
     build_release || return
     # Without the previous release, only the upgrade scenarios are skipped.
     local previous=()
-    step_build_releases && previous=(--previous-quorate="$scratch/${releases[-1]}/quorate" --previous-commit="${releases[-1]}")
+    step_build_releases && previous=(--previous-quorate="$scratch/${releases[3]}/quorate" --previous-commit="${releases[3]}")
     # The ignored modules have their own steps.
     scenarios "Kubernetes" 7200 tests/kubernetes -n 2 --dist=loadfile "${previous[@]}" \
         --ignore=tests/kubernetes/test_{chart_render,chart_short,secure_store,switches}.py
