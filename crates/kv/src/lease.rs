@@ -32,6 +32,25 @@ pub struct LeaseCheckpoint {
     pub(crate) after: u64,
     /// The lease time from the moment at which the proposer applied that checkpoint until it proposed this one.
     pub(crate) elapsed: Duration,
+    /// The period just before `elapsed`, if the proposer also proposed that checkpoint.
+    pub(crate) previous_commit: Option<CommitTime>,
+}
+
+/// The lease time between proposing a checkpoint and applying it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CommitTime {
+    pub(crate) duration: Duration,
+    /// The last epoch that the period counts against. Later epochs may have begun during it.
+    pub(crate) last_epoch: LeaseEpoch,
+}
+
+/// The leader's timer for a lease whose renewal window has closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ClosedWindow {
+    pub(crate) id: LeaseId,
+    pub(crate) epoch: LeaseEpoch,
+    /// The time left when the leader proposed the checkpoint.
+    pub(crate) left: Duration,
 }
 
 /// A lease as snapshots and backups have it.
@@ -58,6 +77,12 @@ pub(crate) struct Leases {
     time: Duration,
     /// The leases without a deadline.
     fresh: BTreeSet<LeaseId>,
+    /// The leases that may have received their deadline from the last checkpoint. After a restore, any lease may have.
+    newest: BTreeSet<LeaseId>,
+    /// The last checkpoint, if it was applied here and its time was counted.
+    counted: Option<LeaseCheckpoint>,
+    /// The windows that it has closed.
+    closed_windows: Vec<ClosedWindow>,
 }
 
 #[derive(Debug)]
@@ -76,6 +101,7 @@ impl Leases {
             ..Self::default()
         };
         saved.for_each(|lease| leases.insert(lease));
+        leases.newest = leases.leases.keys().copied().collect();
         leases
     }
 
@@ -112,16 +138,32 @@ impl Leases {
         self.time
     }
 
+    /// The last checkpoint, if it was applied here and its time was counted.
+    pub(crate) fn counted_checkpoint(&self) -> Option<LeaseCheckpoint> {
+        self.counted
+    }
+
+    /// The windows that the last checkpoint has closed.
+    pub(crate) fn closed_windows(&self) -> &[ClosedWindow] {
+        &self.closed_windows
+    }
+
     /// Applies the checkpoint at this index of the log.
     pub(crate) fn apply_checkpoint(&mut self, index: u64, checkpoint: LeaseCheckpoint) {
         // Two leaders may report the same period, which must count once.
-        if checkpoint.after == self.checkpoint {
+        self.counted = (checkpoint.after == self.checkpoint).then_some(checkpoint);
+        if self.counted.is_some() {
+            if let Some(commit) = checkpoint.previous_commit {
+                self.count_commit_time(commit);
+            }
             self.time = self.time.saturating_add(checkpoint.elapsed);
         }
+        self.closed_windows.clear();
         // In any case, so that a member whose snapshot came from an earlier release agrees with the others again.
         self.checkpoint = index;
-        for id in std::mem::take(&mut self.fresh) {
-            if let Some(timed) = self.leases.get_mut(&id) {
+        self.newest = std::mem::take(&mut self.fresh);
+        for id in &self.newest {
+            if let Some(timed) = self.leases.get_mut(id) {
                 timed.deadline = Some(self.time.saturating_add(time_to_live(timed.lease.ttl_secs)));
             }
         }
@@ -131,6 +173,19 @@ impl Leases {
     pub(crate) fn add_recorded_time(&mut self, id: LeaseId, time: Duration) {
         if let Some(deadline) = self.leases.get_mut(&id).and_then(|timed| timed.deadline.as_mut()) {
             *deadline = deadline.saturating_add(time);
+        }
+    }
+
+    /// Removes the unused part of a window from the time that the last checkpoint has recorded for a lease.
+    pub(crate) fn close_window(&mut self, window: ClosedWindow) {
+        // The time left refers to the end of the checkpoint's period, so it is valid only if that period was counted.
+        if self.counted.is_some()
+            && let Some(timed) = self.leases.get_mut(&window.id)
+            && timed.lease.epoch == window.epoch
+            && let Some(deadline) = &mut timed.deadline
+        {
+            *deadline = self.time.saturating_add(window.left).min(*deadline);
+            self.closed_windows.push(window);
         }
     }
 
@@ -212,6 +267,19 @@ impl Leases {
         if let Some(TimedLease { lease, .. }) = to.and_then(|id| self.leases.get_mut(&id)) {
             let is_new = lease.keys.insert(Bytes::copy_from_slice(key));
             self.attached_bytes += if is_new { attached(key) } else { 0 };
+        }
+    }
+
+    /// Counts the commit time of the last checkpoint against the leases that were already running when it was proposed.
+    fn count_commit_time(&mut self, commit: CommitTime) {
+        self.time = self.time.saturating_add(commit.duration);
+        for id in std::mem::take(&mut self.newest) {
+            if self
+                .get(id)
+                .is_some_and(|lease| lease.epoch.0 > commit.last_epoch.0)
+            {
+                self.add_recorded_time(id, commit.duration);
+            }
         }
     }
 

@@ -13,15 +13,17 @@
 //! - A renewal costs O(log n), and the election of a leader costs nothing.
 //! - Most keep-alives restart the timers without a log entry: see `lease_clock/windows.rs`.
 
+mod checkpoints;
 mod windows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::lease::time_to_live;
-use crate::lease_time::{CHECKPOINT_INTERVAL, LeaseTime, MAX_GAP};
+use crate::lease_time::{LeaseTime, MAX_GAP};
 use crate::log_entry::millis;
-use crate::{ExpiryProbe, Keyspace, Lease, LeaseCheckpoint, LeaseEpoch, LeaseEvent, LeaseId};
+use crate::{ExpiryProbe, Keyspace, Lease, LeaseEpoch, LeaseEvent, LeaseId};
+use checkpoints::ProposedCheckpoint;
 pub use windows::WindowCheckpoint;
 use windows::Windows;
 
@@ -54,6 +56,8 @@ pub struct LeaseClock {
     restored_epoch: LeaseEpoch,
     /// The monotonic time from which this member's next checkpoint is due.
     next_checkpoint: Duration,
+    /// This member's latest proposal since the last checkpoint.
+    proposed: Option<ProposedCheckpoint>,
     checkpoint: SeenCheckpoint,
     /// The most by which checkpoints have run ahead of this clock since the deadlines were corrected.
     max_lag: Duration,
@@ -72,6 +76,10 @@ struct SeenCheckpoint {
     sum: Duration,
     /// The time by which the checkpoints up to this one have run ahead of this clock.
     lag: Duration,
+    /// The last epoch that had begun at that moment.
+    last_epoch: LeaseEpoch,
+    /// The proposal, if this member made it.
+    own: Option<ProposedCheckpoint>,
 }
 
 /// The leases whose times to live have the same number of binary digits.
@@ -135,6 +143,7 @@ impl LeaseClock {
         self.leases.clear();
         self.due.clear();
         self.windows = Windows::default();
+        self.proposed = None;
         self.restored_epoch = keyspace.leases.last_epoch();
         self.time.extend(now);
         let time = self.time.at(now);
@@ -154,29 +163,9 @@ impl LeaseClock {
             seen: time,
             sum: keyspace.leases.time(),
             lag: Duration::ZERO,
+            last_epoch: keyspace.leases.last_epoch(),
+            own: None,
         };
-    }
-
-    /// The checkpoint that a leader proposes now. `None` without leases, and while the clock is suspended.
-    #[must_use]
-    pub fn checkpoint(&self, now: Duration) -> Option<LeaseCheckpoint> {
-        let is_needed = self.time.is_running() && !self.leases.is_empty();
-        is_needed.then(|| LeaseCheckpoint {
-            after: self.checkpoint.index,
-            elapsed: self.time.at(now).saturating_sub(self.checkpoint.seen),
-        })
-    }
-
-    /// As [`Self::checkpoint`], but at most once in each second. The leader calls this several times a second, so
-    /// that lease time continues promptly after an election or a slow commit.
-    pub fn due_checkpoint(&mut self, now: Duration) -> Option<LeaseCheckpoint> {
-        let late_by = now.checked_sub(self.next_checkpoint)?;
-        let checkpoint = self.checkpoint(now)?;
-        if late_by >= CHECKPOINT_INTERVAL {
-            self.next_checkpoint = now;
-        }
-        self.next_checkpoint += CHECKPOINT_INTERVAL;
-        Some(checkpoint)
     }
 
     /// Notes the checkpoint that the keyspace has just applied. All earlier events must have been observed.
@@ -195,14 +184,18 @@ impl LeaseClock {
         // Lets leases expire even if commits are so slow that every probe times out.
         self.time.confirm(before.seen);
         // A leader of an earlier release can report more than `MAX_GAP`, and `catch_up` counts all of it.
-        let allowed = sum.saturating_sub(before.sum).max(MAX_GAP);
+        // A commit time needs no allowance, because it is within that of the checkpoint before.
+        let counted = keyspace.leases.counted_checkpoint();
+        let allowed = counted.map_or(MAX_GAP, |checkpoint| checkpoint.elapsed.max(MAX_GAP));
         self.allowed_millis = self.allowed_millis.saturating_add(millis(allowed));
-        self.windows.pass_checkpoint(allowed);
+        self.windows.pass_checkpoint(allowed, self.allowed_millis);
         self.checkpoint = SeenCheckpoint {
             index: keyspace.leases.last_checkpoint(),
             seen,
             sum,
             lag,
+            last_epoch: keyspace.leases.last_epoch(),
+            own: self.take_own_checkpoint(keyspace, seen),
         };
     }
 
@@ -214,19 +207,8 @@ impl LeaseClock {
         }
         (self.max_lag, self.checkpoint.lag) = (Duration::ZERO, Duration::ZERO);
         for lease in keyspace.leases.saved() {
-            let Some(deadline) = lease.left.map(|left| self.checkpoint.seen.saturating_add(left)) else {
-                continue;
-            };
-            let is_late = |timer: &Timer| timer.epoch == lease.epoch && timer.deadline > deadline;
-            if let Some(timer) = self.leases.get(&lease.id).copied().filter(is_late) {
-                let corrected = Timer {
-                    deadline,
-                    due: deadline,
-                    is_from_record: true,
-                    ..timer
-                };
-                self.remove(lease.id);
-                self.insert(lease.id, corrected);
+            if let Some(left) = lease.left {
+                self.limit_to_record(lease.id, lease.epoch, left);
             }
         }
     }
@@ -341,8 +323,8 @@ impl LeaseClock {
     }
 
     /// True if [`Self::remaining`] may exceed the time left on other members, because this member has restarted or
-    /// lagged since the lease was renewed. The recorded time is only an upper bound: it includes the renewal window,
-    /// and omits the time that checkpoints took to commit.
+    /// lagged since the lease was renewed. The recorded time is only an upper bound: it includes an open renewal window,
+    /// and omits the time around each change of leader.
     #[must_use]
     pub fn may_overstate(&self, id: LeaseId) -> bool {
         let timer = self.leases.get(&id);
@@ -372,6 +354,22 @@ impl LeaseClock {
         // This member's deadline says nothing about the clock of the next leader. But every member has applied the
         // same checkpoints at most, and has counted at most `MAX_GAP` before each of them and after the last one.
         Duration::from_millis(self.allowed_millis - timer.allowed_at_start) + MAX_GAP
+    }
+
+    /// Shortens a timer to the time left that the last checkpoint has recorded for its epoch.
+    fn limit_to_record(&mut self, id: LeaseId, epoch: LeaseEpoch, left: Duration) {
+        let deadline = self.checkpoint.seen.saturating_add(left);
+        let is_late = |timer: &Timer| timer.epoch == epoch && timer.deadline > deadline;
+        if let Some(timer) = self.leases.get(&id).copied().filter(is_late) {
+            let corrected = Timer {
+                deadline,
+                due: deadline,
+                is_from_record: true,
+                ..timer
+            };
+            self.remove(id);
+            self.insert(id, corrected);
+        }
     }
 
     fn start(&mut self, id: LeaseId, ttl_secs: i64, epoch: LeaseEpoch, now: Duration) {

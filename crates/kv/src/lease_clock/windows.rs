@@ -3,16 +3,18 @@
 //! - A checkpoint opens a window for each lease that was renewed shortly before it, and starts a new epoch of the lease.
 //! - The recorded time left includes the window. It therefore covers the renewals that a member forgets in a restart.
 //! - A window closes before any member can find its epoch expired, so no revocation is in flight while it is open.
+//! - When a window closes, the leader records its timer, so that the unused part does not delay the expiry.
 //! - Only a keep-alive leads to another window, so an abandoned lease expires.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::{LeaseClock, Timer};
-use crate::lease::time_to_live;
+use crate::lease::{ClosedWindow, time_to_live};
 use crate::lease_time::MAX_GAP;
+use crate::log_entry::millis;
 use crate::{
     Action, Applied, Caller, Command, DecodeError, Keyspace, LeaseCheckpoint, LeaseEpoch, LeaseEvent,
     LeaseId, Proposal, wire,
@@ -26,6 +28,7 @@ use crate::{
 pub struct WindowCheckpoint {
     pub(crate) checkpoint: LeaseCheckpoint,
     pub(crate) ids: Vec<LeaseId>,
+    pub(crate) closed: Vec<ClosedWindow>,
 }
 
 impl WindowCheckpoint {
@@ -72,6 +75,9 @@ impl Keyspace {
                 self.leases.add_recorded_time(id, window_length(ttl_secs));
             }
         }
+        for window in &entry.closed {
+            self.leases.close_window(*window);
+        }
         applied
     }
 }
@@ -88,16 +94,22 @@ impl LeaseClock {
         if ids.is_empty() {
             return self.checkpoint_without_new_windows(checkpoint);
         }
-        Some(WindowCheckpoint { checkpoint, ids })
+        Some(WindowCheckpoint {
+            checkpoint,
+            ids,
+            closed: self.closed_windows(checkpoint),
+        })
     }
 
     /// As [`Self::window_checkpoint`], but ignores the requests for new windows.
     #[must_use]
     pub fn checkpoint_without_new_windows(&self, checkpoint: LeaseCheckpoint) -> Option<WindowCheckpoint> {
         let is_any_open = !self.windows.open_for.is_zero();
-        is_any_open.then_some(WindowCheckpoint {
+        let closed = self.closed_windows(checkpoint);
+        (is_any_open || !closed.is_empty()).then_some(WindowCheckpoint {
             checkpoint,
             ids: Vec::new(),
+            closed,
         })
     }
 
@@ -105,6 +117,9 @@ impl LeaseClock {
     /// observed.
     pub fn observe_window_checkpoint(&mut self, keyspace: &Keyspace, events: &[LeaseEvent], now: Duration) {
         self.observe_checkpoint(keyspace, now);
+        for window in keyspace.leases.closed_windows() {
+            self.limit_to_record(window.id, window.epoch, window.left);
+        }
         for event in events {
             if let LeaseEvent::Started { id, ttl_secs, epoch } = *event {
                 self.open_window(id, ttl_secs, epoch, now);
@@ -153,6 +168,28 @@ impl LeaseClock {
         Some(ttls)
     }
 
+    /// The timers of the leases whose windows the last checkpoint has closed, at the end of `checkpoint`'s period.
+    ///
+    /// These timers are final for their epochs: they cover all earlier keep-alives, and a later one needs the
+    /// confirmation of a leader, on which the window has closed too.
+    fn closed_windows(&self, checkpoint: LeaseCheckpoint) -> Vec<ClosedWindow> {
+        if checkpoint.after != self.checkpoint.index {
+            return Vec::new();
+        }
+        let time = self.checkpoint.seen.saturating_add(checkpoint.elapsed);
+        let closed = self.windows.just_closed.iter().filter_map(|((_, id), epoch)| {
+            let timer = self.leases.get(id).filter(|timer| timer.epoch == *epoch)?;
+            // Rounded up, because log entries have whole milliseconds.
+            let left_millis = millis(timer.deadline.saturating_sub(time)).saturating_add(1);
+            Some(ClosedWindow {
+                id: *id,
+                epoch: timer.epoch,
+                left: Duration::from_millis(left_millis),
+            })
+        });
+        closed.collect()
+    }
+
     /// The TTL of a lease whose window is open.
     fn ttl_in_window(&self, keyspace: &Keyspace, id: LeaseId) -> Option<i64> {
         let lease = keyspace.lease(id)?;
@@ -182,6 +219,10 @@ impl LeaseClock {
         self.insert(id, timer);
         self.windows.cancel_request(id);
         self.windows.open_for = self.windows.open_for.max(window_length(ttl_secs));
+        let open_through = self
+            .allowed_millis
+            .saturating_add(millis(window_length(ttl_secs).saturating_sub(MAX_GAP)));
+        self.windows.open.insert((open_through, id), epoch);
     }
 }
 
@@ -194,6 +235,11 @@ pub(super) struct Windows {
     requested_earlier: BTreeSet<LeaseId>,
     /// The rest of the longest open window.
     open_for: Duration,
+    /// The epoch of each window, by the last value of [`LeaseClock::allowed_millis`] at which it is open. A later epoch
+    /// of the lease may have replaced it.
+    open: BTreeMap<(u64, LeaseId), LeaseEpoch>,
+    /// The entries that the last checkpoint has removed from `open`.
+    just_closed: BTreeMap<(u64, LeaseId), LeaseEpoch>,
 }
 
 impl Windows {
@@ -212,7 +258,9 @@ impl Windows {
 
     /// Notes a checkpoint that allows this much lease time. Older requests are dropped, because a window that opens
     /// long after the keep-alive would extend the lease.
-    pub(super) fn pass_checkpoint(&mut self, allowed: Duration) {
+    pub(super) fn pass_checkpoint(&mut self, allowed: Duration, total_allowed_millis: u64) {
+        let still_open = self.open.split_off(&(total_allowed_millis, LeaseId(i64::MIN)));
+        self.just_closed = std::mem::replace(&mut self.open, still_open);
         self.requested_earlier = std::mem::take(&mut self.requested);
         self.open_for = self.open_for.saturating_sub(allowed);
     }

@@ -187,16 +187,40 @@ pub(crate) struct LeaseRenewMessage {
     pub(crate) checkpoint: Option<CheckpointMessage>,
 }
 
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub(crate) struct CheckpointMessage {
     #[prost(uint64, tag = "1")]
     pub(crate) after: u64,
     #[prost(uint64, tag = "2")]
     pub(crate) elapsed_millis: u64,
+    /// Releases before 0.2.3 ignore this field, and so record more time left.
+    #[prost(message, optional, tag = "3")]
+    pub(crate) previous_commit: Option<CommitTimeMessage>,
+    /// Only in a window checkpoint. Releases before 0.2.3 ignore this field too.
+    #[prost(message, repeated, tag = "4")]
+    pub(crate) closed_windows: Vec<ClosedWindowMessage>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct CommitTimeMessage {
+    #[prost(uint64, tag = "1")]
+    pub(crate) millis: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) last_epoch: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct ClosedWindowMessage {
+    #[prost(int64, tag = "1")]
+    pub(crate) id: i64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) epoch: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) left_millis: u64,
 }
 
 /// The field that precedes the [`CommandMessage`] of a window checkpoint. Earlier releases ignore it.
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub(crate) struct WindowPrefixMessage {
     #[prost(message, required, tag = "13")]
     pub(crate) checkpoint: CheckpointMessage,

@@ -26,13 +26,15 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
+use crate::lease::{ClosedWindow, CommitTime};
 use crate::log_entry::millis;
 use crate::{
     Caller, Command, DecodeError, LeaseCheckpoint, LeaseEpoch, LeaseId, LogEntry, Proposal, WindowCheckpoint,
 };
 use auth::CallerMessage;
 use messages::{
-    Body, CheckpointMessage, CommandMessage, ExpiriesMessage, LeaseRenewMessage, WindowPrefixMessage,
+    Body, CheckpointMessage, ClosedWindowMessage, CommandMessage, CommitTimeMessage, ExpiriesMessage,
+    LeaseRenewMessage, WindowPrefixMessage,
 };
 
 pub(crate) use auth::PermissionMessage;
@@ -92,7 +94,15 @@ pub(crate) fn encode_checkpoint(checkpoint: LeaseCheckpoint) -> Bytes {
 }
 
 pub(crate) fn encode_window_checkpoint(entry: &WindowCheckpoint) -> Bytes {
-    let checkpoint = checkpoint_to_wire(entry.checkpoint);
+    let closed = entry.closed.iter().map(|window| ClosedWindowMessage {
+        id: window.id.0,
+        epoch: window.epoch.0,
+        left_millis: millis(window.left),
+    });
+    let checkpoint = CheckpointMessage {
+        closed_windows: closed.collect(),
+        ..checkpoint_to_wire(entry.checkpoint)
+    };
     let prefix = with_format(FORMAT, &WindowPrefixMessage { checkpoint });
     [prefix, entry.renewal().encode().slice(1..)].concat().into()
 }
@@ -101,7 +111,7 @@ pub(crate) fn decode_window_checkpoint(bytes: &Bytes) -> Result<Option<WindowChe
     if !bytes.starts_with(&[FORMAT, WINDOW_PREFIX]) {
         return Ok(None);
     }
-    let checkpoint = checkpoint_from_wire(WindowPrefixMessage::decode(&bytes[1..])?.checkpoint);
+    let message = WindowPrefixMessage::decode(&bytes[1..])?.checkpoint;
     let Proposal {
         caller: Caller::Member,
         command: Command::LeaseRenew { ids },
@@ -109,20 +119,38 @@ pub(crate) fn decode_window_checkpoint(bytes: &Bytes) -> Result<Option<WindowChe
     else {
         return Err(DecodeError::Field("body"));
     };
-    Ok(Some(WindowCheckpoint { checkpoint, ids }))
+    let closed = message.closed_windows.iter().map(|window| ClosedWindow {
+        id: LeaseId(window.id),
+        epoch: LeaseEpoch(window.epoch),
+        left: Duration::from_millis(window.left_millis),
+    });
+    Ok(Some(WindowCheckpoint {
+        checkpoint: checkpoint_from_wire(&message),
+        ids,
+        closed: closed.collect(),
+    }))
 }
 
 fn checkpoint_to_wire(checkpoint: LeaseCheckpoint) -> CheckpointMessage {
     CheckpointMessage {
         after: checkpoint.after,
         elapsed_millis: millis(checkpoint.elapsed),
+        previous_commit: checkpoint.previous_commit.map(|commit| CommitTimeMessage {
+            millis: millis(commit.duration),
+            last_epoch: commit.last_epoch.0,
+        }),
+        closed_windows: Vec::new(),
     }
 }
 
-fn checkpoint_from_wire(message: CheckpointMessage) -> LeaseCheckpoint {
+fn checkpoint_from_wire(message: &CheckpointMessage) -> LeaseCheckpoint {
     LeaseCheckpoint {
         after: message.after,
         elapsed: Duration::from_millis(message.elapsed_millis),
+        previous_commit: message.previous_commit.map(|commit| CommitTime {
+            duration: Duration::from_millis(commit.millis),
+            last_epoch: LeaseEpoch(commit.last_epoch),
+        }),
     }
 }
 
@@ -148,7 +176,7 @@ pub(crate) fn decode_entry(bytes: Bytes) -> Result<LogEntry, DecodeError> {
     })) = &message.body
         && ids.is_empty()
     {
-        return Ok(LogEntry::Checkpoint(checkpoint_from_wire(*checkpoint)));
+        return Ok(LogEntry::Checkpoint(checkpoint_from_wire(checkpoint)));
     }
     proposal_of(message).map(LogEntry::Proposal)
 }

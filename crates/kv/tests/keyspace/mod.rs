@@ -5,6 +5,7 @@ mod compaction;
 mod following;
 mod lease_member;
 mod lease_outages;
+mod lease_slow_commits;
 mod lease_time;
 mod lease_windows;
 mod leases;
