@@ -1,5 +1,6 @@
 // A library for LD_PRELOAD that blocks fsync and fdatasync while another process locks the file $STALL_FILE.
 // The first sync creates that file, which tells the test that the library is in effect.
+// If $SYNC_DELAY_MS is set, every sync also takes that much longer.
 
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -16,6 +17,11 @@ static void wait_while_stalled(void) {
     }
     flock(file, LOCK_SH);
     close(file);
+
+    const char *delay = getenv("SYNC_DELAY_MS");
+    if (delay) {
+        usleep(1000 * atoi(delay));
+    }
 }
 
 int fsync(int file) {

@@ -1,14 +1,11 @@
 """The leader's stall probe, with followers of the previous release."""
 
-import fcntl
-import subprocess
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 
 import pytest
+from disk_faults import stalled_disks, sync_wrapper
 from launcher import Cluster, Node
 from writer import Writer
 
@@ -17,24 +14,6 @@ STEP_DOWN_REASON = "stalled disk"
 SHARED_STALL_SECONDS = 4
 # The leader appends no probe this early in a stall.
 BEFORE_PROBE_SECONDS = 0.1
-
-
-@pytest.fixture
-def stall_wrapper(workdir: Path) -> Callable[[Node], list[str]]:
-    """Returns the command prefix that a member needs for `stalled_disks`."""
-    library = workdir / "stall_syncs.so"
-    source = Path(__file__).parents[1] / "e2e" / "stall_syncs.c"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
-    return lambda node: ["env", f"LD_PRELOAD={library}", f"STALL_FILE={node.folder / 'stall'}"]
-
-
-@contextmanager
-def stalled_disks(*nodes: Node) -> Iterator[None]:
-    """Blocks the syncs of these members. The library creates the files, so this fails if it has no effect."""
-    with ExitStack() as files:
-        for node in nodes:
-            fcntl.flock(files.enter_context((node.folder / "stall").open()), fcntl.LOCK_EX)
-        yield
 
 
 def is_leader(node: Node) -> bool:
@@ -47,10 +26,9 @@ def test_stalled_leader_steps_down_only_after_the_other_disks_recover(
     cluster: Cluster,
     writer: Writer,
     start_mixed: Callable[..., list[Node]],
-    stall_wrapper: Callable[[Node], list[str]],
     versions: tuple[str, ...],
 ) -> None:
-    leader, *followers = start_mixed(*versions, wrapper=stall_wrapper)
+    leader, *followers = start_mixed(*versions, wrapper=sync_wrapper)
 
     def write(node: Node) -> None:
         key = f"small/{len(writer.acknowledged)}"
