@@ -52,7 +52,7 @@ fn invariant_sentence(invariant: Invariant) -> &'static str {
         }
         Invariant::DurableOnQuorum => {
             "a committed entry must be persisted on a quorum that includes at least one node that is not a \
-             witness"
+             witness, and two such nodes while their disks work"
         }
         Invariant::OwnTermCommit => {
             "a leader may advance the commit index only to an entry from its current term"
@@ -154,7 +154,8 @@ fn invariant_sentence(invariant: Invariant) -> &'static str {
         }
         Invariant::LeaderSheltered => {
             "except in a leadership transfer, a node must not try to replace a leader that it is still in \
-             contact with, or start an election without a pre-vote"
+             contact with, or start an election without a pre-vote; and a leader with a stalled disk must \
+             step down only if a successor can be elected"
         }
         Invariant::Assertion => {
             "the code under test must not panic, fail an assertion or return an unexpected error"

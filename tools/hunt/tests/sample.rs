@@ -90,6 +90,8 @@ sample! {
     needless_handovers_are_found M210;
     renewals_outside_a_window_are_found M212;
     repeated_snapshot_answers_are_found M215;
+    single_copies_beside_a_witness_are_found M218;
+    handovers_without_a_successor_are_found M219;
 }
 
 fn check_found_in_model(mutant: Mutant) {
