@@ -29,6 +29,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
     add = parser.getgroup("migration", "migration scenarios").addoption
     add("--etcd", default="etcd", metavar="PATH", help="etcd binary, next to its etcdctl (default: from PATH)")
+    add("--newer-etcd", metavar="PATH", help="etcd 3.5 binary, for the scenarios that upgrade etcd 3.4")
     add("--cutovers", type=positive, default=10, metavar="N", help="cutovers and rollbacks in succession (default: 10)")
     add("--faults", type=positive, default=200, metavar="N", help="random faults to inject (default: 200)")
 

@@ -4,11 +4,13 @@
 
 use anyhow::{Context, anyhow, ensure};
 use clap::{Args, Subcommand};
+use futures::TryFutureExt;
 use futures::future::select_ok;
 use http_body_util::BodyExt;
 use quorate_ctl::endpoint::{Tls, reason, target};
-use quorate_ctl::{ClusterFlags, output};
+use quorate_ctl::{ClusterFlags, connector, output};
 use quorate_etcd_api::etcdserverpb::{self as pb, auth_client::AuthClient};
+use quorate_migration::Side;
 use quorate_tls::{Connector, Trust};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -68,12 +70,16 @@ pub(crate) async fn run(action: Action) -> anyhow::Result<()> {
 async fn set_up(setup: &Setup) -> anyhow::Result<()> {
     let targets = setup.cluster.targets(|endpoint| endpoint)?;
     ensure!(!targets.is_empty(), "no endpoints specified; set --endpoints");
-    let served = select_ok(targets.iter().map(|it| it.connect_served(TIMEOUT))).await;
-    let mut auth = AuthClient::new(
-        served
-            .context("no member is ready to serve client requests (check the member logs)")?
-            .0,
-    );
+    let attempts = targets
+        .iter()
+        .map(|it| it.connect_served(TIMEOUT).map_ok(move |channel| (it, channel)));
+    let ((member, channel), _) = select_ok(attempts)
+        .await
+        .context("no member is ready to serve client requests (check the member logs)")?;
+    // During a migration, the endpoints may lead to etcd.
+    let cluster = connector::cluster(Side::Old, &setup.cluster)?;
+    cluster.permit_auth_status(&member.address()).await?;
+    let mut auth = AuthClient::new(channel);
     let refused = |status| anyhow!(reason(&status));
     // This call needs a majority, and no login.
     let status = auth.auth_status(pb::AuthStatusRequest {}).await;

@@ -58,6 +58,10 @@ impl ClusterFlags {
     ///
     /// If one of them is not an endpoint, or the certificates cannot be used.
     pub fn targets(&self, change: impl Fn(Endpoint) -> Endpoint) -> anyhow::Result<Vec<Target>> {
-        targets(&self.endpoints(), &self.tls, change)
+        let mut targets = targets(&self.endpoints(), &self.tls, change)?;
+        for target in &mut targets {
+            target.logs_in = self.login.has_user();
+        }
+        Ok(targets)
     }
 }

@@ -8,7 +8,7 @@
 
 use super::failure::{self, Failure, code};
 use super::flags::Global;
-use crate::endpoint::{Target, Tls, cause, staggered, target, wait_until_served, without_user};
+use crate::endpoint::{Target, Tls, cause, staggered, target, without_user};
 use crate::login::{AuthenticatedChannel, Token, is_outage, login_request};
 use crate::{output, terminal};
 use bytes::Bytes;
@@ -44,6 +44,7 @@ pub(super) struct Client {
 }
 
 struct Settings {
+    user_agent: &'static str,
     tls: Tls,
     credentials: Option<Credentials>,
     dial_timeout: Duration,
@@ -123,6 +124,7 @@ impl Client {
         credentials: Option<Credentials>,
     ) -> Result<Self, Failure> {
         let settings = Settings {
+            user_agent: CTL_AGENT,
             tls,
             credentials,
             dial_timeout: flags.dial_timeout,
@@ -133,14 +135,15 @@ impl Client {
         Self::with(flags.endpoints.clone(), Arc::new(settings))
     }
 
-    /// A client that authenticates with its certificate, for commands that have no timeout flags.
+    /// A client that authenticates with its certificate, for the commands that manage credentials.
     pub(super) fn with_certificate(endpoints: Vec<String>, tls: Tls) -> Result<Self, Failure> {
         let settings = Settings {
+            user_agent: ADMIN_AGENT,
             tls,
             credentials: None,
             dial_timeout: Duration::from_secs(2),
             command_timeout: Duration::from_secs(10),
-            keepalive_time: Duration::from_secs(2),
+            keepalive_time: MIN_KEEPALIVE_TIME,
             keepalive_timeout: Duration::from_secs(6),
         };
         Self::with(endpoints, Arc::new(settings))
@@ -163,6 +166,7 @@ impl Client {
         let set_up = |endpoint| {
             set_up(
                 endpoint,
+                settings.user_agent,
                 settings.dial_timeout,
                 settings.keepalive_time,
                 settings.keepalive_timeout,
@@ -170,7 +174,8 @@ impl Client {
         };
         let endpoints = endpoints.into_iter().map(|text| {
             let target = target(&text, &settings.tls, set_up);
-            let target = target.map_err(|error| Failure::arguments(format!("{error:#}")))?;
+            let mut target = target.map_err(|error| Failure::arguments(format!("{error:#}")))?;
+            target.logs_in = settings.credentials.is_some();
             Ok((without_user(&text), target))
         });
         let endpoints: Vec<(String, Target)> = endpoints.collect::<Result<_, Failure>>()?;
@@ -213,6 +218,11 @@ impl Client {
     /// The endpoints as they were given, without users and passwords.
     pub(super) fn endpoints(&self) -> Vec<String> {
         self.endpoints.iter().map(|(text, _)| text.clone()).collect()
+    }
+
+    /// The endpoint that is in use, or that is tried next.
+    pub(super) fn current_endpoint(&self) -> &str {
+        &self.endpoint(self.state().index).0
     }
 
     /// The time limit of a short command.
@@ -349,11 +359,18 @@ impl Client {
                 return Ok(service);
             }
             let indexes = first..first + self.endpoints.len();
-            let mut attempts = staggered(indexes.map(async |index| (index, self.reach(index).await)));
+            let login_turn = tokio::sync::Mutex::new(());
+            let attempt = async |index| {
+                let channel = self.reach(index).await?;
+                // A login is expensive, so another endpoint is asked only if the first fails or hangs.
+                let _turn = timeout(self.settings.dial_timeout, login_turn.lock()).await;
+                Ok(self.log_in(channel).await)
+            };
+            let mut attempts = staggered(indexes.map(async |index| (index, attempt(index).await)));
             let mut outage = None;
             while let Some((index, reached)) = attempts.next().await {
                 let reason = match reached {
-                    Ok(channel) => match self.log_in(channel).await? {
+                    Ok(login) => match login? {
                         Ok(service) => {
                             let mut state = self.state();
                             state.index = index;
@@ -390,7 +407,7 @@ impl Client {
             let channel = target.connect().await.map_err(|error| cause(&error))?;
             // A member that is not ready accepts connections, but never answers: another one is used then. If
             // the connection breaks, the next request reports it.
-            let _ = wait_until_served(&channel).await;
+            let _ = target.wait_until_served(&channel).await;
             Ok(channel)
         };
         let answered = timeout(self.settings.dial_timeout, answering).await;
@@ -457,16 +474,19 @@ impl Client {
 /// Applies the transport settings of all commands.
 pub(super) fn set_up(
     endpoint: Endpoint,
+    user_agent: &'static str,
     dial_timeout: Duration,
     keepalive_time: Duration,
     keepalive_timeout: Duration,
 ) -> Endpoint {
     endpoint
+        .user_agent(user_agent)
+        .expect("the user agents are ASCII constants")
         .connect_timeout(dial_timeout)
         .tcp_nodelay(true)
         // Each stream has its own limit. HTTP/2 would end the connection over the small messages of one that waits.
         .initial_connection_window_size(1 << 30)
-        .http2_keep_alive_interval(keepalive_time)
+        .http2_keep_alive_interval(keepalive_time.max(MIN_KEEPALIVE_TIME))
         .keep_alive_timeout(keepalive_timeout)
 }
 
@@ -501,6 +521,12 @@ pub(super) fn auth(service: Service) -> AuthClient<Service> {
     AuthClient::new(service).max_decoding_message_size(usize::MAX)
 }
 
+const CTL_AGENT: &str = "quorate-ctl";
+/// The user agent to which a member shows the records of client certificates as roles. It is part of the protocol.
+pub(super) const ADMIN_AGENT: &str = "quorate-admin";
+/// By default, etcd closes a connection that pings more often than every 5 seconds. etcdctl's gRPC library enforces the
+/// same minimum, so scripts can pass shorter times.
+pub(super) const MIN_KEEPALIVE_TIME: Duration = Duration::from_secs(10);
 /// The pause between logins without a quorum, each of which the server writes to its audit log.
 const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 /// The pause before another attempt to reach the cluster.

@@ -1,13 +1,14 @@
 //! Connects the replicator of a live migration to its clusters. The items of this module may change in any release.
 
-use crate::connection::{Credentials, set_up};
-use crate::endpoint::{self, Socket, Target, Tls, TlsFlags, cause, wait_until_served, without_user};
+use crate::connection::{ADMIN_AGENT, Credentials, MIN_KEEPALIVE_TIME, set_up};
+use crate::endpoint::{self, Socket, Target, Tls, TlsFlags, cause, without_user};
 use crate::failure::Failure;
 use crate::flags::Global;
 use crate::{ClusterFlags, login};
 use anyhow::ensure;
 use futures::future::{BoxFuture, LocalBoxFuture};
 use futures::{FutureExt, TryFutureExt};
+use http::Response;
 use hyper_util::rt::TokioIo;
 use quorate_kv::follow::Side;
 use quorate_replicator::{Address, Cluster, Connector, Token};
@@ -151,8 +152,7 @@ impl Dialer {
             is_in_server: false,
             dial_timeout: Duration::from_secs(2),
             request_timeout: Duration::from_secs(5),
-            // By default, etcd closes a connection that pings more often than every 5 seconds.
-            keepalive_time: Duration::from_secs(10),
+            keepalive_time: MIN_KEEPALIVE_TIME,
             keepalive_timeout: Duration::from_secs(6),
         }
     }
@@ -170,12 +170,15 @@ impl Dialer {
     }
 
     fn target(&self, address: &Address, tls: &Tls) -> anyhow::Result<Target> {
-        endpoint::target(&address.url, tls, |endpoint| self.set_up(endpoint))
+        let mut target = endpoint::target(&address.url, tls, |endpoint| self.set_up(endpoint))?;
+        target.logs_in = self.credentials.is_some();
+        Ok(target)
     }
 
     fn set_up(&self, endpoint: Endpoint) -> Endpoint {
         set_up(
             endpoint,
+            ADMIN_AGENT,
             self.dial_timeout,
             self.keepalive_time,
             self.keepalive_timeout,
@@ -223,7 +226,8 @@ impl Connector for Dialer {
                     .open_channel(&target, address)
                     .await
                     .map_err(|error| cause(&error))?;
-                wait_until_served(&channel)
+                target
+                    .wait_until_served(&channel)
                     .await
                     .map_err(|status| cause(&status))?;
                 Ok(channel)
@@ -252,20 +256,25 @@ impl Connector for Dialer {
         })
     }
 
-    fn page<'a>(&'a self, address: &'a Address, path: &'a str) -> LocalBoxFuture<'a, Result<String, String>> {
+    fn page<'a>(
+        &'a self,
+        address: &'a Address,
+        path: &'a str,
+    ) -> LocalBoxFuture<'a, Result<Response<String>, String>> {
         let page = async move {
             ensure!(
                 self.open_local.is_none(),
                 "an in-process connection serves only gRPC"
             );
-            let tls = Tls {
-                connector: self.files.connector(b"http/1.1")?,
-                ..self.tls.clone()
-            };
+            let mut tls = self.tls.clone();
+            // Loading the system's CA bundle blocks the thread, so a plaintext request must not cause it.
+            if self.target(address, &tls)?.address().starts_with("https://") {
+                tls.connector = self.files.connector(b"http/1.1")?;
+            }
+            let target = self.target(address, &tls)?;
             timeout(
                 self.request_timeout,
-                self.target(address, &tls)?
-                    .page_through(address.dial.clone(), path),
+                target.page_through(address.dial.clone(), path),
             )
             .await?
         };

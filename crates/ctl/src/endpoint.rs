@@ -7,15 +7,17 @@
 //! - Endpoints are tried in their order. One that does not answer at once does not hold up those after it.
 
 use crate::credentials::Source;
+use crate::web::{self, RequiresTls};
 use crate::{authorities, list};
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use http::uri::PathAndQuery;
+use http::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use quorate_etcd_api::etcdserverpb::StatusRequest;
-use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_etcd_api::Untyped;
 use quorate_replicator::Dial;
 use quorate_tls::{Connector, HandshakeError, KeyPairFiles, Stream, Trust};
 use std::error::Error as _;
@@ -23,7 +25,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time;
 use tonic::Status;
@@ -60,6 +62,8 @@ pub struct Target {
     name: Option<String>,
     /// The path of a `unix://` endpoint.
     socket: Option<PathBuf>,
+    /// True if the client has a password or a token.
+    pub(crate) logs_in: bool,
 }
 
 /// A connection of any kind: TCP, TLS or a Unix socket.
@@ -128,6 +132,7 @@ pub fn target(text: &str, tls: &Tls, change: impl Fn(Endpoint) -> Endpoint) -> a
         connector,
         name: tls.name.clone(),
         socket: address.strip_prefix("unix://").map(PathBuf::from),
+        logs_in: false,
     })
 }
 
@@ -233,19 +238,21 @@ impl Target {
     /// only. `None` if it does not answer, or nothing is wrong.
     pub async fn diagnose(&self) -> Option<String> {
         let address = self.address();
-        let plain = time::timeout(PROBE, page_bytes(&address, None, "/"));
+        let plain = time::timeout(PROBE, fetch(&address, None, "/"));
         let (plain, refusal) = tokio::join!(plain, self.tls_refusal());
-        let answer = plain.ok().and_then(Result::ok);
-        answer.and_then(|answer| self.explain(&answer)).or(refusal)
+        plain.ok().and_then(|answer| self.explain(&answer)).or(refusal)
     }
 
     /// The reason why an endpoint cannot be used that answers like this without TLS, if it has to do with that.
-    fn explain(&self, answer: &[u8]) -> Option<String> {
+    fn explain(&self, answer: &anyhow::Result<Response<String>>) -> Option<String> {
         let address = self.address();
-        let text = String::from_utf8_lossy(answer);
-        let speaks_tls = matches!(answer, [TLS_ALERT, TLS_VERSION, ..]) || text.contains("HTTPS server");
+        let speaks_tls = match answer {
+            // Go's servers explain the mistake in plaintext.
+            Ok(response) => response.body().contains("HTTPS server"),
+            Err(error) => error.is::<RequiresTls>(),
+        };
         if self.connector.is_some() {
-            let is_plain = text.starts_with("HTTP/") && !speaks_tls;
+            let is_plain = answer.is_ok() && !speaks_tls;
             let address = address.replacen("https://", "http://", 1);
             return is_plain.then(|| format!("the server does not use TLS; connect to {address} instead"));
         }
@@ -256,7 +263,7 @@ impl Target {
                  --credentials"
             ));
         }
-        let is_for_members = text.starts_with("HTTP/1.1 421");
+        let is_for_members = answer.as_ref().ok()?.status() == StatusCode::MISDIRECTED_REQUEST;
         is_for_members.then(|| {
             "this is a peer port; connect to the client port instead (set by --listen-client-urls, \
              usually 2379)"
@@ -312,7 +319,7 @@ impl Target {
     async fn connect_and_wait(&self, timeout: Duration) -> anyhow::Result<Channel> {
         let address = self.address();
         let reason = match self.connect().await {
-            Ok(channel) => match time::timeout(timeout, wait_until_served(&channel)).await {
+            Ok(channel) => match time::timeout(timeout, self.wait_until_served(&channel)).await {
                 Ok(Ok(())) => return Ok(channel),
                 Ok(Err(status)) => reason(&status),
                 Err(_) => bail!(
@@ -329,6 +336,22 @@ impl Target {
                  is correct"
             ),
         })
+    }
+
+    /// Like [`wait_until_served`], for a channel to this endpoint.
+    ///
+    /// A client that has yet to log in sends a health check, which needs no permissions. The server would refuse an
+    /// anonymous status request, and record that in its audit log.
+    ///
+    /// # Errors
+    ///
+    /// If the connection breaks, or cannot be made.
+    pub async fn wait_until_served(&self, channel: &Channel) -> Result<(), Status> {
+        if self.logs_in {
+            probe(channel, "/grpc.health.v1.Health/Check").await
+        } else {
+            wait_until_served(channel).await
+        }
     }
 
     /// Connects.
@@ -392,10 +415,16 @@ impl Target {
     }
 
     /// Like [`page`], over the TCP connection of `dial` if there is one.
-    pub(crate) async fn page_through(&self, dial: Option<Dial>, path: &str) -> anyhow::Result<String> {
+    pub(crate) async fn page_through(
+        &self,
+        dial: Option<Dial>,
+        path: &str,
+    ) -> anyhow::Result<Response<String>> {
         let authority = self.endpoint.uri().authority().map_or("", |it| it.as_str());
-        let page = get(self.clone().open_through(dial).await?, authority, path).await?;
-        Ok(String::from_utf8_lossy(&page).into_owned())
+        match self.socket.as_ref().filter(|_| dial.is_none()) {
+            Some(socket) => web::get(UnixStream::connect(socket).await?, "localhost", path).await,
+            None => web::get(self.clone().open_through(dial).await?, authority, path).await,
+        }
     }
 
     /// A channel that connects when it is used.
@@ -418,10 +447,21 @@ impl Target {
 ///
 /// If the connection breaks, or cannot be made.
 pub async fn wait_until_served(channel: &Channel) -> Result<(), Status> {
-    let asked = MaintenanceClient::new(channel.clone())
-        .status(StatusRequest {})
-        .await;
-    match asked {
+    // This request also waits for the member's storage, so a member with a stalled disk is passed over.
+    probe(channel, "/etcdserverpb.Maintenance/Status").await
+}
+
+/// Calls a method with an empty request, and accepts any answer.
+async fn probe(channel: &Channel, method: &'static str) -> Result<(), Status> {
+    let mut grpc = tonic::client::Grpc::new(channel.clone());
+    grpc.ready()
+        .await
+        .map_err(|error| Status::from_error(error.into()))?;
+    let request = tonic::Request::new(Vec::new());
+    match grpc
+        .unary(request, PathAndQuery::from_static(method), Untyped)
+        .await
+    {
         Err(status) if status.source().is_some() => Err(status),
         Ok(_) | Err(_) => Ok(()),
     }
@@ -478,42 +518,28 @@ async fn dial(connector: Arc<Connector>, name: Option<String>, uri: Uri) -> io::
 ///
 /// If no server answers there.
 pub async fn page(endpoint: &str, connector: Option<Arc<Connector>>, path: &str) -> anyhow::Result<String> {
-    let page = page_bytes(endpoint, connector, path).await?;
-    Ok(String::from_utf8_lossy(&page).into_owned())
+    Ok(web::with_head(&fetch(endpoint, connector, path).await?))
 }
 
-async fn page_bytes(
+async fn fetch(
     endpoint: &str,
     connector: Option<Arc<Connector>>,
     path: &str,
-) -> anyhow::Result<Vec<u8>> {
+) -> anyhow::Result<Response<String>> {
     let endpoint = &*with_host(endpoint);
     let authority = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
     let authority = authority.trim_end_matches('/');
     match connector {
         Some(connector) => {
             let uri = format!("https://{authority}").parse()?;
-            get(dial(connector, None, uri).await?.into_inner(), authority, path).await
+            web::get(dial(connector, None, uri).await?.into_inner(), authority, path).await
         }
-        None => get(TcpStream::connect(authority).await?, authority, path).await,
+        None => web::get(TcpStream::connect(authority).await?, authority, path).await,
     }
 }
 
-async fn get(mut stream: impl Socket, authority: &str, path: &str) -> anyhow::Result<Vec<u8>> {
-    // With HTTP/1.0, the response is not chunked, and ends when the connection closes.
-    let request = format!("GET {path} HTTP/1.0\r\nHost: {authority}\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut text = Vec::new();
-    stream.take(MAX_PAGE_BYTES).read_to_end(&mut text).await?;
-    Ok(text)
-}
-
-/// The first byte of a TLS alert. A server with TLS answers with one to a client without.
-const TLS_ALERT: u8 = 21;
-const TLS_VERSION: u8 = 3;
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 const PROBE: Duration = Duration::from_secs(1);
-const MAX_PAGE_BYTES: u64 = 16 << 20;
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 const HANDSHAKE: Duration = Duration::from_secs(5);

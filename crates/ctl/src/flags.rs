@@ -48,8 +48,8 @@ pub(crate) struct Global {
     /// Request timeout for short-running commands such as get and put
     #[arg(long, global = true, value_parser = duration::parse, value_name = "TIME", default_value = "5s")]
     pub(super) command_timeout: Duration,
-    /// Idle time after which the client sends a keepalive ping to the server; 0 disables keepalive pings
-    #[arg(long, global = true, value_parser = limit, value_name = "TIME", default_value = "2s")]
+    /// Idle time after which the client sends a keepalive ping to the server, at least 10s; 0 disables keepalive pings
+    #[arg(long, global = true, value_parser = limit, value_name = "TIME", default_value = "10s")]
     pub(super) keepalive_time: Duration,
     /// Timeout for the response to a keepalive ping; 0 disables the timeout
     #[arg(long, global = true, value_parser = limit, value_name = "TIME", default_value = "6s")]

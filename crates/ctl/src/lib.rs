@@ -48,6 +48,7 @@ mod terminal;
 #[cfg(feature = "testing")]
 pub mod testing;
 pub mod usage_error;
+mod web;
 mod words;
 
 pub use cluster_flags::ClusterFlags;

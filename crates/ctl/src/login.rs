@@ -97,6 +97,10 @@ pub(crate) fn is_outage(status: &Status) -> bool {
 }
 
 impl LoginFlags {
+    pub(crate) fn has_user(&self) -> bool {
+        self.user.is_some()
+    }
+
     /// Returns the user name and password, if `--user` is given. The first call may prompt for the password.
     pub(crate) fn credentials(&self) -> Option<(&str, &str)> {
         let user = self.user.as_deref()?;

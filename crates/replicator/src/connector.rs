@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
+use tonic::codegen::http::Response;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -27,8 +28,12 @@ pub trait Connector {
         user: Option<(&'a str, &'a str)>,
     ) -> LocalBoxFuture<'a, Result<Token, Status>>;
 
-    /// Returns the response to an HTTP GET request, including its head.
-    fn page<'a>(&'a self, address: &'a Address, path: &'a str) -> LocalBoxFuture<'a, Result<String, String>>;
+    /// Returns the response to an HTTP GET request.
+    fn page<'a>(
+        &'a self,
+        address: &'a Address,
+        path: &'a str,
+    ) -> LocalBoxFuture<'a, Result<Response<String>, String>>;
 
     /// Opens a TCP connection to an endpoint without a TLS handshake, within a limited time.
     fn open_tcp(&self, url: &str) -> BoxFuture<'static, io::Result<TcpStream>>;

@@ -3,7 +3,7 @@
 use anyhow::{Context, anyhow, bail};
 use futures::StreamExt;
 use quorate_ctl::ClusterFlags;
-use quorate_ctl::endpoint::{Target, reason, staggered, wait_until_served};
+use quorate_ctl::endpoint::{Target, reason, staggered};
 use quorate_ctl::login::{self, AuthenticatedChannel, Token};
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::cluster_client::ClusterClient;
@@ -316,8 +316,8 @@ impl Cluster {
     /// If none answers.
     pub(super) async fn status(&self) -> anyhow::Result<StatusResponse> {
         let mut last = anyhow!("no endpoints specified; set --endpoints");
-        for (endpoint, channel) in &self.endpoints {
-            if timeout(CONNECT, wait_until_served(channel)).await.is_err() {
+        for ((endpoint, channel), target) in self.endpoints.iter().zip(&self.targets) {
+            if timeout(CONNECT, target.wait_until_served(channel)).await.is_err() {
                 last = anyhow!("{endpoint} is not ready to serve client requests");
                 continue;
             }
@@ -349,7 +349,7 @@ impl Cluster {
         let mut explained = None;
         let all = self.endpoints.iter().zip(&self.targets);
         let mut waiting = staggered(all.map(async |((endpoint, channel), target)| {
-            let served = timeout(CONNECT, wait_until_served(channel)).await;
+            let served = timeout(CONNECT, target.wait_until_served(channel)).await;
             (endpoint, channel, target, served.is_ok())
         }));
         while let Some((endpoint, channel, target, is_served)) = waiting.next().await {

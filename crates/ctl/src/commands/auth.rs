@@ -3,7 +3,9 @@
 use super::role::{self, Role};
 use crate::args;
 use crate::connection::{Client, Idempotency, auth};
+use crate::connector;
 use crate::failure::Failure;
+use crate::flags::Global;
 use crate::output;
 use crate::print::json::{self, Object};
 use crate::print::text::Text;
@@ -19,7 +21,9 @@ use quorate_etcd_api::etcdserverpb::{
     AuthUserGetResponse, AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserListResponse,
     AuthUserRevokeRoleRequest,
 };
+use quorate_kv::follow::Side;
 use std::ffi::OsString;
+use tonic::Status;
 
 /// The commands of `auth`.
 #[derive(Subcommand)]
@@ -36,7 +40,7 @@ pub(crate) enum Auth {
 }
 
 impl Auth {
-    pub(super) async fn run(&self, client: &Client, printer: Printer) -> Result<(), Failure> {
+    pub(super) async fn run(&self, flags: &Global, client: &Client, printer: Printer) -> Result<(), Failure> {
         match self {
             Self::Enable => {
                 enable(client).await?;
@@ -49,7 +53,12 @@ impl Auth {
             }
             Self::Status => {
                 printer.has_no_table()?;
-                let status = async |service| auth(service).auth_status(AuthStatusRequest {}).await;
+                let cluster = connector::of_global(Side::Old, flags, None)?;
+                let status = async |service| {
+                    let permitted = cluster.permit_auth_status(client.current_endpoint()).await;
+                    permitted.map_err(|error| Status::unimplemented(error.to_string()))?;
+                    auth(service).auth_status(AuthStatusRequest {}).await
+                };
                 printer.print(&client.ask(Idempotency::Idempotent, status).await?)
             }
         }

@@ -196,7 +196,7 @@ impl<P: Program> Options<P> {
             Command::Defrag(defrag) => defrag.run(&client()?).await,
             Command::MoveLeader(move_leader) => move_leader.run(&client()?).await,
             Command::Downgrade(downgrade) => downgrade.run(&client()?, printer).await,
-            Command::Auth(auth) => auth.run(&client()?, printer).await,
+            Command::Auth(auth) => auth.run(flags, &client()?, printer).await,
             Command::User(user) => user.run(&client()?, printer).await,
             Command::Role(role) => role.run(&client()?, printer).await,
             Command::Check(check) => check.run(flags, &client()?).await,

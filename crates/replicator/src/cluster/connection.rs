@@ -25,6 +25,7 @@ pub struct Connection {
     /// The cluster's ID. A connection of [`Cluster::member`] does not read it, and has 0.
     pub id: u64,
     pub(super) is_etcd: bool,
+    pub(super) address: Address,
     token: Token,
     /// The value of [`Cluster::route_changes`] before the address was chosen.
     route_changes: u64,
@@ -113,7 +114,7 @@ impl Cluster {
                     Ok(channel) => {
                         // If this member hangs, the next call starts with another one.
                         self.first_member.set(index + 1);
-                        self.log_in(channel).await
+                        self.log_in(&addresses[index], channel).await
                     }
                     Err(reason) => Err(self.unreachable(reason)),
                 };
@@ -134,21 +135,21 @@ impl Cluster {
         }
     }
 
-    async fn log_in(&self, channel: Channel) -> Result<Connection> {
+    async fn log_in(&self, address: &Address, channel: Channel) -> Result<Connection> {
         let anonymous = (!self.needs_login.get()).then(Token::default);
         let known = self.token.borrow().clone().or(anonymous);
         if let Some(token) = known {
-            match self.admit(channel.clone(), token).await {
+            match self.admit(address, channel.clone(), token).await {
                 Err(Error::Login { .. }) => {}
                 outcome => return outcome,
             }
         }
-        let reason = match self.log_in_as(channel.clone(), None).await {
+        let reason = match self.log_in_as(address, channel.clone(), None).await {
             Err(Error::Login { reason, .. }) => reason,
             outcome => return outcome,
         };
         if self.may_have_fence_user {
-            match self.log_in_as(channel, Some((FOLLOWER, FOLLOWER))).await {
+            match self.log_in_as(address, channel, Some((FOLLOWER, FOLLOWER))).await {
                 Err(Error::Login { .. }) => {}
                 outcome => return outcome,
             }
@@ -165,21 +166,27 @@ impl Cluster {
         })
     }
 
-    async fn log_in_as(&self, channel: Channel, user: Option<(&str, &str)>) -> Result<Connection> {
+    async fn log_in_as(
+        &self,
+        address: &Address,
+        channel: Channel,
+        user: Option<(&str, &str)>,
+    ) -> Result<Connection> {
         let login = self.connector.log_in(channel.clone(), user);
         let token = timeout(self.connector.request_timeout(), login).await;
         let token = token.map_err(|_| self.unreachable("the login timed out".to_owned()))?;
         let token = token.map_err(|status| Error::of_status(self.side, &status))?;
-        let connection = self.admit(channel, token.clone()).await?;
+        let connection = self.admit(address, channel, token.clone()).await?;
         self.token.replace(Some(token));
         Ok(connection)
     }
 
-    async fn admit(&self, channel: Channel, token: Token) -> Result<Connection> {
+    async fn admit(&self, address: &Address, channel: Channel, token: Token) -> Result<Connection> {
         let mut connection = Connection {
             service: Service::new(channel, token.clone()),
             id: 0,
             is_etcd: false,
+            address: address.clone(),
             token,
             route_changes: self.route_changes.get(),
             is_broken: Cell::new(false),

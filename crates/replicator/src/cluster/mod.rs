@@ -4,8 +4,10 @@
 
 mod connection;
 mod routes;
+mod version;
 
 pub use connection::Connection;
+pub(crate) use version::Version;
 
 use crate::data::users::Users;
 use crate::{Address, Connector, Error, Result, Token, staggered};
@@ -27,6 +29,7 @@ use std::rc::Rc;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
+use tonic::codegen::http::Response;
 
 /// A client for one cluster, which fails over between its members.
 pub struct Cluster {
@@ -54,6 +57,8 @@ pub struct Cluster {
     id: Cell<Option<u64>>,
     /// A lower bound of the oldest readable revision.
     oldest: Cell<i64>,
+    /// The cluster version that etcd confirmed last.
+    confirmed_version: Cell<Option<Version>>,
     /// The users as they were last read with their passwords.
     pub(crate) known_users: RefCell<Option<Users>>,
     /// The number of calls of [`Self::note_progress`].
@@ -80,6 +85,7 @@ impl Cluster {
             writer: RefCell::default(),
             id: Cell::default(),
             oldest: Cell::new(1),
+            confirmed_version: Cell::default(),
             known_users: RefCell::default(),
             steps: Cell::default(),
         }
@@ -101,6 +107,7 @@ impl Cluster {
     pub(crate) fn reset(&self, id: Option<u64>) {
         self.id.set(id);
         self.oldest.set(1);
+        self.confirmed_version.take();
         self.known_users.take();
         self.reconnect();
     }
@@ -185,11 +192,11 @@ impl Cluster {
         Ok(listed.alarms)
     }
 
-    /// Returns the response to an HTTP GET request, including its head.
+    /// Returns the response to an HTTP GET request.
     ///
     /// # Errors
     /// If the request fails or times out.
-    pub async fn page(&self, address: &Address, path: &str) -> Result<String> {
+    pub async fn page(&self, address: &Address, path: &str) -> Result<Response<String>> {
         let page = self.connector.page(address, path).await;
         page.map_err(|reason| self.unreachable(reason))
     }
@@ -205,7 +212,7 @@ impl Cluster {
         // Before version 3.6, etcd reports it only as a metric.
         let read = async |address| {
             let page = self.page(&address, "/metrics").await.ok()?;
-            metric(&page, "etcd_server_quota_backend_bytes").filter(|quota| *quota > 0.0)
+            metric(page.body(), "etcd_server_quota_backend_bytes").filter(|quota| *quota > 0.0)
         };
         let mut quotas = staggered(self.addresses().into_iter().map(read)).filter_map(std::future::ready);
         #[allow(clippy::cast_possible_truncation, reason = "the metric is a number of bytes")]

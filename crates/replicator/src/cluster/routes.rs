@@ -31,12 +31,13 @@ impl Cluster {
         addresses
     }
 
-    /// Returns a client for one member, which may be a learner or lack a quorum. It logs in only when it has to.
+    /// Returns a client for one member, which may be a learner or lack a quorum.
     #[must_use]
     pub fn member(&self, address: Address) -> Cluster {
         Cluster {
             admission: Admission::Responding,
-            needs_login: Cell::new(false),
+            // An etcd learner cannot log a user in, so etcd is tried anonymously first. Quorate would audit that attempt.
+            needs_login: Cell::new(self.side == Side::New),
             ..self.at(vec![address])
         }
     }

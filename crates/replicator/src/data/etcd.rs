@@ -22,6 +22,11 @@ macro_rules! call {
 /// Applies one command, and returns the revision after it.
 #[allow(clippy::wildcard_enum_match_arm, reason = "the replicator makes no others")]
 pub(crate) async fn apply(etcd: &Cluster, epoch: u64, command: Command) -> Result<i64> {
+    let member = match command {
+        Command::Auth(AuthCommand::UserAdd { .. }) => Box::pin(etcd.member_for_new_user(epoch)).await?,
+        _ => None,
+    };
+    let etcd = member.as_ref().unwrap_or(etcd);
     let (method, request) = match command {
         Command::Txn(txn) => {
             let compare = txn.compares.iter().map(comparison).collect();

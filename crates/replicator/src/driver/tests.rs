@@ -5,6 +5,7 @@ use crate::{Address, Connector, Token};
 use futures::future::{BoxFuture, LocalBoxFuture, pending};
 use tokio::net::TcpStream;
 use tonic::Status;
+use tonic::codegen::http::Response;
 use tonic::transport::Channel;
 
 #[tokio::test(start_paused = true)]
@@ -38,7 +39,11 @@ impl Connector for Unresponsive {
         Box::pin(pending())
     }
 
-    fn page<'a>(&'a self, _: &'a Address, _: &'a str) -> LocalBoxFuture<'a, Result<String, String>> {
+    fn page<'a>(
+        &'a self,
+        _: &'a Address,
+        _: &'a str,
+    ) -> LocalBoxFuture<'a, Result<Response<String>, String>> {
         Box::pin(pending())
     }
 

@@ -29,6 +29,7 @@ pub(super) enum Outage {
 }
 
 pub(super) struct ClusterFacts {
+    /// The cluster version, which is that of the oldest member.
     pub(super) version: String,
     pub(super) alarms: Vec<String>,
     pub(super) used_bytes: u64,

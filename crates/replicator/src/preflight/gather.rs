@@ -103,10 +103,17 @@ async fn cluster(cluster: &Cluster, to: Side) -> Result<ClusterFacts, Outage> {
         Err(_) => return Err(Outage::Unreachable("a linearizable read timed out".to_owned())),
     }
 
-    let details = async { tokio::try_join!(cluster.status(), cluster.members(), cluster.quota()) };
-    let (status, members, quota_bytes) = observe(details).await.map_err(Outage::Rejected)?;
+    let details = async {
+        tokio::try_join!(
+            cluster.status(),
+            cluster.members(),
+            cluster.quota(),
+            cluster.version()
+        )
+    };
+    let (status, members, quota_bytes, version) = observe(details).await.map_err(Outage::Rejected)?;
     Ok(ClusterFacts {
-        version: status.version,
+        version: format!("{version}.0"),
         // The status includes every member's alarms. Listing them directly would be a proposal in etcd.
         alarms: status
             .errors

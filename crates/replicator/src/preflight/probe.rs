@@ -12,6 +12,7 @@ use quorate_proxy::control::{self, Key, Tunnel};
 use quorate_tls::ServerProfile;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tonic::codegen::http::Response;
 use tonic::transport::Uri;
 
 use super::facts::{
@@ -107,17 +108,13 @@ impl Prober<'_> {
         } else {
             contact?;
         }
-        let parse = |page: String| {
-            Metrics::parse(&page).ok_or_else(|| "its client port serves no metrics".to_owned())
+        let parse = |page: Response<String>| {
+            Metrics::parse(page.body()).ok_or_else(|| "its client port serves no metrics".to_owned())
         };
-        let serves_http = metrics
-            .iter()
-            .chain(&v2_stats)
-            .any(|page| page.starts_with("HTTP/"));
         Ok(EtcdFacts {
-            serves_http,
+            serves_http: metrics.is_ok() || v2_stats.is_ok(),
             metrics: metrics.and_then(parse),
-            is_v2_enabled: v2_stats.map(|page| page.split(' ').nth(1) == Some("200")),
+            is_v2_enabled: v2_stats.map(|page| page.status().is_success()),
             transport,
         })
     }

@@ -39,7 +39,7 @@ async fn written_member(old: &Cluster, window: Duration) -> Option<&str> {
     let observations = old.endpoints.iter().map(async |address| {
         let count = async || {
             let page = timeout(METRICS_TIMEOUT, old.page(address, "/metrics")).await;
-            write_requests(&page.ok()?.ok()?)
+            write_requests(page.ok()?.ok()?.body())
         };
         let before = count().await?;
         sleep(window).await;

@@ -53,7 +53,8 @@ impl Users {
     /// For etcd 3.4 this is a guess, which is why a cutover reads its passwords again.
     fn has_passwords_of(&self, earlier: &Users) -> bool {
         let Some((now, before)) = self.revision.zip(earlier.revision) else {
-            return earlier.changes(self).is_empty();
+            // The guess must not survive an upgrade of etcd, after which a cutover trusts the revision.
+            return self.revision.is_none() && earlier.changes(self).is_empty();
         };
         // Each addition took a request, but one request can remove many things: it may delete a role.
         let has_removals = !earlier.removals(self).is_empty();
@@ -278,6 +279,17 @@ mod tests {
             roles: roles.into_iter().map(|role| (role, BTreeMap::new())).collect(),
             ..Users::default()
         }
+    }
+
+    #[test]
+    fn passwords_are_read_again_after_an_upgrade_from_etcd_3_4() {
+        let upgraded = two_users_with(&["r"], 10);
+        let earlier = Users {
+            revision: None,
+            ..upgraded.clone()
+        };
+        assert!(earlier.has_passwords_of(&earlier));
+        assert!(!upgraded.has_passwords_of(&earlier));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Reads a cluster's users. In etcd each such read is a proposal, and only a snapshot has the password hashes.
 
 use super::{FOLLOWER, SUSPENDED, Users, effective_permissions};
+use crate::cluster::Version;
 use crate::{Cluster, Pair, Result};
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::auth_client::AuthClient;
@@ -126,17 +127,18 @@ impl Cluster {
     }
 
     pub(super) async fn auth_status(&self) -> Result<AuthStatus> {
-        match self.call::<AuthStatusResponse>("Auth/AuthStatus", &()).await {
-            Ok(status) => Ok(AuthStatus {
-                is_enabled: status.enabled,
-                revision: Some(status.auth_revision),
-            }),
-            Err(error) if error.is_unimplemented() => Ok(AuthStatus {
+        // The request enters etcd's log, where it would crash every member that still runs etcd 3.4.
+        if self.is_etcd().await? && self.version().await? < Version::V3_5 {
+            return Ok(AuthStatus {
                 is_enabled: self.checks_logins().await?,
                 revision: None,
-            }),
-            Err(error) => Err(error),
+            });
         }
+        let status: AuthStatusResponse = self.call("Auth/AuthStatus", &()).await?;
+        Ok(AuthStatus {
+            is_enabled: status.enabled,
+            revision: Some(status.auth_revision),
+        })
     }
 
     /// etcd 3.4 shows whether authentication is enabled only by how it rejects a login.
