@@ -1,9 +1,8 @@
 //! `endpoint`: the health, the status and the hash of each endpoint.
 
-use super::member;
 use crate::args::{self, Keys};
-use crate::connection::{Client, Idempotency, maintenance};
-use crate::failure::{Failure, code};
+use crate::connection::{self, Client, Idempotency, Service, maintenance};
+use crate::failure::{Failure, code, is_unavailable};
 use crate::flags::Global;
 use crate::print::json::{self, Object};
 use crate::print::table::Table;
@@ -12,12 +11,14 @@ use crate::print::{Printer, Report};
 use crate::{duration, output};
 use clap::{Args, Subcommand};
 use futures::future::join_all;
-use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmType, HashKvRequest, HashKvResponse, StatusResponse,
+    AlarmMember, AlarmRequest, AlarmType, HashKvRequest, HashKvResponse, MemberListRequest,
+    MemberListResponse, StatusResponse,
 };
+use quorate_etcd_api::{EtcdError, own_member_urls};
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
+use tokio::time::timeout;
 
 /// The arguments of `endpoint`.
 #[derive(Args)]
@@ -91,7 +92,7 @@ pub(super) async fn named(client: &Client, cluster: bool) -> Result<Vec<String>,
     if !cluster {
         return Ok(client.endpoints());
     }
-    let members = member::list(client).await;
+    let members = members(client).await;
     let wrap = |text: &str| format!("failed to fetch endpoints from etcd cluster member list: {text}");
     let members = members.map_err(|failure| failure.within(wrap))?.members;
     let mut endpoints = Vec::new();
@@ -101,6 +102,22 @@ pub(super) async fn named(client: &Client, cluster: bool) -> Result<Vec<String>,
         }
     }
     Ok(endpoints)
+}
+
+/// Lists the members. Without a quorum, the endpoint's own list is used, so that each member can still be examined.
+async fn members(client: &Client) -> Result<MemberListResponse, Failure> {
+    let list = async |service: Service| {
+        let request = |linearizable| own_member_urls(MemberListRequest { linearizable });
+        let mut cluster = connection::cluster(service);
+        let limit = QUORUM_WAIT.min(client.command_timeout() / 2);
+        let current = timeout(limit, cluster.member_list(request(true))).await;
+        match current {
+            Ok(Err(status)) if !is_unavailable(&status) => Err(status),
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(_)) | Err(_) => cluster.member_list(request(false)).await,
+        }
+    };
+    client.ask(Idempotency::Idempotent, list).await
 }
 
 /// The answers, each with its endpoint, and the last failure.
@@ -404,6 +421,9 @@ impl Report for Hashes {
         })
     }
 }
+
+/// How long `--cluster` waits for a linearizable member list.
+const QUORUM_WAIT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {

@@ -111,7 +111,7 @@ impl Members {
 /// # Errors
 ///
 /// If the server refuses it.
-pub(super) async fn list(client: &Client) -> Result<MemberListResponse, Failure> {
+async fn list(client: &Client) -> Result<MemberListResponse, Failure> {
     let request = MemberListRequest { linearizable: true };
     let list = async |service| cluster(service).member_list(own_member_urls(request)).await;
     client.ask(Idempotency::Idempotent, list).await

@@ -9,6 +9,7 @@ use crate::flags::{Global, TransportFlags};
 use crate::output;
 use bytes::Bytes;
 use clap::Args;
+use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::request_op::Request;
 use quorate_etcd_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use quorate_etcd_api::mvccpb::Event;
@@ -127,6 +128,13 @@ impl Mirror<'_> {
                 let last = last.map_or(next, |kv| kv.mod_revision);
                 self.repeat(response.events).await?;
                 next = last + 1;
+            }
+            if changes.is_compacted {
+                output::print_error(&format!(
+                    "cannot resume mirroring at revision {next}, so the destination may be out of date; delete \
+                     the mirrored keys there, and run make-mirror again"
+                ));
+                return Err(Failure::error(EtcdError::Compacted.message()));
             }
         }
     }

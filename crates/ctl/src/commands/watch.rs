@@ -30,7 +30,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::time::sleep;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::{Request, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 
 /// The arguments of `watch`.
 #[derive(Args)]
@@ -347,19 +347,22 @@ async fn open(
 }
 
 /// A stream of changes to some keys.
-pub(super) struct Changes {
+pub(super) struct Changes<'a> {
+    client: &'a Client,
+    /// True if the watch has ended because its next revision was compacted, so that it cannot be resumed.
+    pub(super) is_compacted: bool,
     stream: Streaming<WatchResponse>,
     /// The stream of requests, which must stay open.
     _requests: UnboundedSender<WatchRequest>,
 }
 
-impl Changes {
+impl<'a> Changes<'a> {
     /// Watches `keys` from a revision on. `None` if the server is not available: try again then.
     ///
     /// # Errors
     ///
     /// If the server refuses the watch.
-    pub(super) async fn of(client: &Client, keys: Keys, from: i64) -> Result<Option<Self>, Failure> {
+    pub(super) async fn of(client: &'a Client, keys: Keys, from: i64) -> Result<Option<Self>, Failure> {
         let (sender, requests) = mpsc::unbounded_channel();
         let create = WatchCreateRequest {
             key: keys.key,
@@ -370,15 +373,12 @@ impl Changes {
         send(&sender, RequestUnion::CreateRequest(create));
         match open(client, requests).await? {
             Ok(stream) => Ok(Some(Self {
+                client,
+                is_compacted: false,
                 stream,
                 _requests: sender,
             })),
-            Err(status) if is_unavailable(&status) => {
-                client.leave(&status);
-                sleep(RETRY_PAUSE).await;
-                Ok(None)
-            }
-            Err(status) => Err(status.into()),
+            Err(status) => fail_over(client, status).await.map(|()| None),
         }
     }
 
@@ -388,18 +388,34 @@ impl Changes {
     ///
     /// If the server refuses to show them.
     pub(super) async fn next(&mut self) -> Result<Option<WatchResponse>, Failure> {
-        loop {
+        let status = loop {
             match self.stream.message().await {
                 Ok(Some(response)) if response.canceled && response.compact_revision == 0 => {
                     return Err(Failure::error(reason(&response)));
                 }
-                Ok(Some(response)) if response.canceled => return Ok(None),
+                Ok(Some(response)) if response.canceled => {
+                    self.is_compacted = true;
+                    return Ok(None);
+                }
                 Ok(Some(response)) if response.events.is_empty() => {}
                 Ok(Some(response)) => return Ok(Some(response)),
-                Ok(None) | Err(_) => return Ok(None),
+                Ok(None) => break Status::unavailable("the watch stream was closed"),
+                Err(status) => break status,
             }
-        }
+        };
+        fail_over(self.client, status).await.map(|()| None)
     }
+}
+
+/// Moves to the next endpoint after a watch stream has failed. Returns the error if a retry would not help.
+async fn fail_over(client: &Client, status: Status) -> Result<(), Failure> {
+    // etcd cancels its streams when it shuts down.
+    if !is_unavailable(&status) && !matches!(status.code(), Code::Cancelled | Code::Internal) {
+        return Err(status.into());
+    }
+    client.leave(&status);
+    sleep(RETRY_PAUSE).await;
+    Ok(())
 }
 
 /// Runs the command of a watch for an event.
