@@ -21,6 +21,7 @@ use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 use crate::pages::verdict::{EXPLAIN_OUTAGE, unless_login_outage};
 use crate::services::RpcResult;
+use crate::services::certificate_records::Records;
 use crate::translate;
 
 /// The gRPC service.
@@ -33,8 +34,10 @@ impl Auth {
         let session = session(request);
         session.note(&command);
         bootstrap::protect(&self.node, &command).await?;
+        let records = Records::for_request(&self.node, request);
         let propose = |caller| async {
             self.node.protect_migration_login(&caller, &command).await?;
+            records.protect(&self.node, &caller, &command).await?;
             self.node.propose(caller, Command::Auth(command.clone())).await
         };
         let (header, _) = session.act(&self.node, propose).await?;
@@ -213,7 +216,7 @@ impl AuthRpc for Auth {
         let roles = self.roles_of(&request, user).await?;
         Ok(Response::new(AuthUserGetResponse {
             header: Some(self.node.header_now()),
-            roles: names(&roles),
+            roles: Records::for_request(&self.node, &request).visible(&roles),
         }))
     }
 
@@ -221,7 +224,7 @@ impl AuthRpc for Auth {
         let users = self.users(&request).await?;
         Ok(Response::new(AuthUserListResponse {
             header: Some(self.node.header_now()),
-            users: names(&users),
+            users: users.iter().map(ToString::to_string).collect(),
         }))
     }
 
@@ -308,7 +311,7 @@ impl AuthRpc for Auth {
         let roles = session(&request).act(&self.node, read).await?;
         Ok(Response::new(AuthRoleListResponse {
             header: Some(self.node.header_now()),
-            roles: names(&roles),
+            roles: Records::for_request(&self.node, &request).visible(&roles),
         }))
     }
 
@@ -355,10 +358,6 @@ fn existing_user(name: String) -> Result<UserName, Status> {
 /// Parses the name of an existing role. An invalid name cannot exist.
 fn existing_role(name: String) -> Result<RoleName, Status> {
     RoleName::parse(name).map_err(|_| EtcdError::RoleNotFound.into())
-}
-
-fn names<N: ToString>(names: &[N]) -> Vec<String> {
-    names.iter().map(ToString::to_string).collect()
 }
 
 /// The number of attempts to log in while users are being changed.

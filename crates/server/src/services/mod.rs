@@ -4,6 +4,7 @@
 mod all;
 mod auth;
 mod backup_batches;
+mod certificate_records;
 mod cluster;
 mod election;
 mod follow;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate::timeouts::LOG_PERIOD;
-use quorate_kv::{AuthCommand, Caller, Command, Credentials, UserName};
+use quorate_kv::{AuthCommand, Caller, Command, Credentials, RoleName, UserName};
 use tonic::Status;
 
 use crate::keyspace::allowlist::Authentication;
@@ -66,7 +66,7 @@ pub(crate) async fn protect(node: &Node, command: &AuthCommand) -> Result<(), St
     if *command == AuthCommand::Disable && authentication == Authentication::Required {
         return Err(Status::failed_precondition(CANNOT_DISABLE));
     }
-    if matches!(command, AuthCommand::RoleDelete { role } if role.as_str().starts_with(MARKER_PREFIX)) {
+    if matches!(command, AuthCommand::RoleDelete { role } if is_marker(role)) {
         return Err(Status::failed_precondition(CANNOT_DELETE_MARKER));
     }
     let may_revoke = matches!(
@@ -77,6 +77,11 @@ pub(crate) async fn protect(node: &Node, command: &AuthCommand) -> Result<(), St
         complete(node).await?;
     }
     Ok(())
+}
+
+/// True for the role that records that an initial administrator certificate was registered.
+pub(crate) fn is_marker(role: &RoleName) -> bool {
+    role.as_str().starts_with(MARKER_PREFIX)
 }
 
 async fn complete_with_retries(node: &Node) {
