@@ -47,10 +47,10 @@ pub use connect::{BlockingStream, Connector, Trust};
 pub use files::{KeyPairFiles, TlsError};
 pub use handshake::HandshakeError;
 pub use pem::unreadable_pem;
-pub use private_file::{create_private_file, replace_private_file};
+pub use private_file::{create_private_file, replace_private_file, replace_shared_file};
 #[doc(hidden)]
 pub use profile::ServerProfile;
-pub use redact::without_secrets;
+pub use redact::{contains_key_material, without_secrets};
 pub use secret::{
     CertificateRecord, ClusterSecret, PEER_NAME, PemCredentials, SecretError, SecretFile, SecretId,
     SecretStage,

@@ -34,8 +34,20 @@ pub fn create_private_file(file: &Path, text: &str) -> Result<(), TlsError> {
 /// # Errors
 /// If the file cannot be written, or its owner cannot be preserved.
 pub fn replace_private_file(file: &Path, text: &str) -> Result<(), TlsError> {
+    replace_or_create(file, text, 0o660)
+}
+
+/// Like [`replace_private_file`], but other users who may read the existing file keep that permission.
+///
+/// # Errors
+/// As [`replace_private_file`].
+pub fn replace_shared_file(file: &Path, text: &str) -> Result<(), TlsError> {
+    replace_or_create(file, text, 0o664)
+}
+
+fn replace_or_create(file: &Path, text: &str, kept_mode: u32) -> Result<(), TlsError> {
     let written = match fs::canonicalize(file) {
-        Ok(target) => replace(&target, text),
+        Ok(target) => replace(&target, text, kept_mode),
         Err(error) if error.kind() == io::ErrorKind::NotFound => create(file, text),
         Err(error) => Err(error),
     };
@@ -49,7 +61,7 @@ fn create(file: &Path, text: &str) -> io::Result<()> {
     File::open(directory_of(file))?.sync_all()
 }
 
-fn replace(file: &Path, text: &str) -> io::Result<()> {
+fn replace(file: &Path, text: &str, kept_mode: u32) -> io::Result<()> {
     let existing = fs::metadata(file)?;
     if !existing.is_file() {
         return Err(io::Error::other("not a regular file"));
@@ -58,7 +70,7 @@ fn replace(file: &Path, text: &str) -> io::Result<()> {
     fchown(&draft, Some(existing.uid()), Some(existing.gid()))?;
     draft
         .as_file()
-        .set_permissions(Permissions::from_mode(existing.mode() & 0o660))?;
+        .set_permissions(Permissions::from_mode(existing.mode() & kept_mode))?;
     draft.as_file().sync_all()?;
     draft.persist(file)?;
     File::open(directory_of(file))?.sync_all()

@@ -2,18 +2,33 @@
 
 use std::borrow::Cow;
 
+use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine as _};
+
 use crate::secret::LINE_PREFIX;
 
 /// Returns `text` without the keys, certificates and passwords in it.
 ///
-/// Hides text in PEM form, the base64 of a key or a certificate, and the user and password in a URL. Meant for
-/// text that people typed, for example a key instead of the name of its file. Other messages about secrets must
-/// not quote them at all.
+/// Hides text in PEM form, long words of base64, and the user and password in a URL. Meant for text that people
+/// typed, for example a key instead of the name of its file. Other messages about secrets must not quote them at all.
 #[must_use]
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let text = without_sections(text.into());
     let text = without_base64(text);
     without_passwords(text)
+}
+
+/// True if `text` contains a PEM block or a line of a cluster secret, either directly or encoded in base64. Unlike
+/// [`without_secrets`], this does not guess, so a random token or file name never counts.
+#[must_use]
+pub fn contains_key_material(text: &str) -> bool {
+    if text.contains(BEGIN) || text.contains(LINE_PREFIX) {
+        return true;
+    }
+    let unwrapped = text.replace("\\n", "").replace(char::is_whitespace, "");
+    let words = unwrapped.split(|c| !is_base64(c) || c == '=');
+    words
+        .filter_map(encoded_text)
+        .any(|inner| contains_key_material(&inner))
 }
 
 /// Hides everything from `-----BEGIN` to the end of its section, or to the end of the text.
@@ -31,14 +46,8 @@ fn without_sections(text: Cow<'_, str>) -> Cow<'_, str> {
     format!("{}{HIDDEN}{after}", &text[..start]).into()
 }
 
-/// Hides words that begin like the base64 of a key, a certificate or a PEM file, and the lines that continue them.
-/// Also hides each line of a cluster secret.
+/// Hides words that may be base64 or a line of a cluster secret, and the lines that continue them.
 fn without_base64(text: Cow<'_, str>) -> Cow<'_, str> {
-    let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
-    let is_secret = |word: &str| {
-        let starts_like_key = DER_AND_PEM.iter().any(|beginning| word.starts_with(beginning));
-        (starts_like_key && word.len() >= MIN_BASE64) || word.contains(LINE_PREFIX)
-    };
     let mut kept = String::new();
     let mut rest = &*text;
     let mut is_hiding = false;
@@ -58,6 +67,43 @@ fn without_base64(text: Cow<'_, str>) -> Cow<'_, str> {
         true => format!("{kept}{rest}").into(),
         false => text,
     }
+}
+
+fn is_base64(character: char) -> bool {
+    character.is_ascii_alphanumeric() || "+/=".contains(character)
+}
+
+/// Paths use the alphabet of base64 too, and must stay readable.
+fn is_secret(word: &str) -> bool {
+    let is_encoded = |part: &str| {
+        let starts_like_key = DER_AND_PEM.iter().any(|beginning| part.starts_with(beginning));
+        part.len() >= MIN_BASE64 && (starts_like_key || looks_random(part) || encoded_text(part).is_some())
+    };
+    word.contains(LINE_PREFIX) || word.split('=').any(is_encoded)
+}
+
+/// In base64, about half of all adjacent characters differ in whether they are capitals. In names, few do.
+fn looks_random(word: &str) -> bool {
+    let pairs = word.as_bytes().windows(2);
+    let changes = pairs.filter(|pair| pair[0].is_ascii_uppercase() != pair[1].is_ascii_uppercase());
+    let has_lowercase = word.bytes().any(|byte| byte.is_ascii_lowercase());
+    has_lowercase && word.contains(|c: char| c.is_ascii_digit()) && changes.count() * 10 >= word.len() * 3
+}
+
+/// Returns the text that `word` encodes, if it is mostly ASCII. The word may be cut off, or follow a directory name.
+fn encoded_text(word: &str) -> Option<String> {
+    if word.len() < MIN_BASE64 {
+        return None;
+    }
+    (0..4).find_map(|offset| {
+        let (groups, _) = word.as_bytes()[offset..].as_chunks::<4>();
+        let mut bytes = BASE64_STANDARD_NO_PAD.decode(groups.as_flattened()).ok()?;
+        // This turns ASCII in UTF-16 into plain ASCII.
+        bytes.retain(|byte| *byte != 0);
+        let length = bytes.len();
+        bytes.retain(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
+        (bytes.len() * 10 > length * 9).then(|| bytes.into_iter().map(char::from).collect())
+    })
 }
 
 /// Hides the user and the password in each URL.
@@ -92,6 +138,41 @@ const MIN_CONTINUED: usize = 12;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn encoded_files_are_recognized_and_each_of_their_lines_is_hidden() {
+        let file = format!("# Zürich\n{}", include_str!("../tests/golden/secret-v1"));
+        let utf16 = Vec::from_iter(file.encode_utf16().flat_map(u16::to_le_bytes));
+        let once = BASE64_STANDARD_NO_PAD.encode(&file);
+        for bytes in [file.as_bytes(), &utf16, once.as_bytes()] {
+            let encoded = BASE64_STANDARD_NO_PAD.encode(bytes);
+            let lines = encoded.as_bytes().chunks_exact(76);
+            let lines = Vec::from_iter(lines.map(String::from_utf8_lossy));
+            assert!(contains_key_material(&lines.join("\n")));
+            assert!(contains_key_material(&format!("/srv/{encoded}")));
+            for line in &lines[1..] {
+                assert_eq!(without_secrets(line), HIDDEN);
+            }
+        }
+    }
+
+    #[test]
+    fn random_token_is_hidden_but_is_not_key_material() {
+        let token = "q3ZpX0vB7nLr+Ye2TkWc9uHs1MdA/f8GjN4oVx6RbEw=";
+        assert_eq!(without_secrets(token), HIDDEN);
+        assert!(!contains_key_material(token));
+    }
+
+    #[test]
+    fn long_paths_and_checksums_stay_readable() {
+        for text in [
+            "/Users/Alice/Documents/Projects/Quorate/Production2/cluster.conf",
+            "/mnt/PROD/EU1/backups/quorate/production/cluster1/members",
+            &"0123456789abcdef".repeat(4),
+        ] {
+            assert_eq!(without_secrets(text), text);
+        }
+    }
 
     #[test]
     fn keys_and_passwords_are_hidden_and_nothing_else() {
