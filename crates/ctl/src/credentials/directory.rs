@@ -2,7 +2,7 @@
 
 use super::{Credentials, FILE_NAME, read_bounded};
 use anyhow::{Context, ensure};
-use quorate_tls::{PeerCertificate, SecretId, decode_text, replace_private_file};
+use quorate_tls::{PeerCertificate, SecretId, decode_text, replace_shared_file};
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
@@ -52,6 +52,7 @@ impl Credentials {
     }
 
     /// Writes the four files, each atomically. New files and directories are accessible only to their owner.
+    /// Existing files keep their readers, because a client that lost access would fail at its next restart.
     ///
     /// # Errors
     /// If [`Self::check_directory`] fails, or a file cannot be written.
@@ -65,10 +66,38 @@ impl Credentials {
             (AUTHORITY, &self.pem.authority),
             (FILE_NAME, &self.to_text()),
         ] {
-            replace_private_file(&directory.join(name), text)?;
+            replace(&directory.join(name), text)?;
         }
         Ok(())
     }
+}
+
+/// Replaces a file, and keeps its access control list and its security label.
+#[cfg(target_os = "linux")]
+fn replace(file: &Path, text: &str) -> anyhow::Result<()> {
+    use rustix::fs::{XattrFlags, getxattr, setxattr};
+
+    let read = |name: &str| {
+        // This is the kernel's limit for an attribute.
+        let mut value = vec![0; 64 << 10];
+        let length = getxattr(file, name, &mut value[..]).ok()?;
+        value.truncate(length);
+        Some(value)
+    };
+    let attributes = ["system.posix_acl_access", "security.selinux"].map(|name| (name, read(name)));
+    replace_shared_file(file, text)?;
+    for (name, earlier) in attributes {
+        if let Some(value) = earlier.filter(|value| read(name).as_ref() != Some(value)) {
+            setxattr(file, name, &value, XattrFlags::empty())
+                .with_context(|| format!("cannot restore the attribute {name} of {}", file.display()))?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn replace(file: &Path, text: &str) -> anyhow::Result<()> {
+    Ok(replace_shared_file(file, text)?)
 }
 
 /// Returns the user and cluster of a certificate. Neither depends on its expiry or on the secret's generation.
