@@ -206,7 +206,7 @@ class SecureCluster(Cluster):
     def collect_secrets(self) -> None:
         """Remembers the cluster secret and the private keys, which later commands can replace."""
         for path in [*self.home.rglob("cluster.conf"), *self.home.rglob("client-key.pem")]:
-            block = path.read_text().rpartition("-----BEGIN")[2]
+            block = path.read_text(errors="replace").rpartition("-----BEGIN")[2]
             self.secrets.update(line[-24:] for line in block.split() if len(line) >= 40)
 
     def assert_no_secret(self, text: str, origin: str) -> None:

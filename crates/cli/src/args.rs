@@ -11,6 +11,7 @@
 //! - A mistake is reported in one line.
 
 mod go_flags;
+mod secrets;
 
 use crate::program::Quorate;
 use crate::settings_file::Settings;
@@ -153,6 +154,12 @@ pub(crate) fn parse() -> Command {
     }
 }
 
+/// Parses the command line of this `quorate start` process again, with the present contents of its files.
+pub(crate) fn restart_options() -> anyhow::Result<start::Options> {
+    let words = for_clap(&called::command_line(env::args_os().collect()));
+    start_options(words.into_iter().skip(2), |name| env::var_os(name))
+}
+
 /// Parses arguments and environment variables as `quorate start` would.
 pub(crate) fn start_options(
     arguments: impl IntoIterator<Item = OsString>,
@@ -207,6 +214,7 @@ fn read(words: &[OsString], lookup: impl Fn(&str) -> Option<OsString>) -> Result
         && let Some(("start", matches)) = matches.subcommand()
         && let Some(file) = matches.get_one::<PathBuf>("config_file")
     {
+        secrets::check(&start_definition(), matches).map_err(ParseError::Said)?;
         return read_file(file, matches, &lookup).map_err(|message| ParseError::Said(one_line(&message)));
     }
     let command = command(&lookup);
@@ -214,6 +222,9 @@ fn read(words: &[OsString], lookup: impl Fn(&str) -> Option<OsString>) -> Result
         let cli = Cli::from_arg_matches(&matches)?;
         Ok((cli.command, matches))
     });
+    if let Ok((_, matches)) = &read {
+        secrets::check(&command, matches).map_err(ParseError::Said)?;
+    }
     match read {
         Ok((Command::Start(mut options), matches)) => {
             if let Some(matches) = matches.subcommand_matches("start")
@@ -379,12 +390,13 @@ fn read_file(
         let location = || format!("{}: line {}: {}", file.display(), setting.line, setting.key);
         let matches = parse(vec![setting.word()]);
         let matches = matches.map_err(|error| format!("{}: {}", location(), reason(&error)))?;
-        let found = etcd_flags::ineffective(&matches);
+        let found = secrets::check(&start, &matches).and_then(|()| etcd_flags::ineffective(&matches));
         ineffective.extend(found.map_err(|error| format!("{}: {error}", location()))?);
     }
     let in_file = |error: clap::Error| format!("{}: {}", file.display(), reason(&error));
     let matches = parse(settings.iter().map(config_file::Setting::word).collect()).map_err(in_file)?;
     let mut options = start::Options::from_arg_matches(&matches).map_err(in_file)?;
+    options.set_config_file(file);
     let notes = etcd_flags::note(ineffective).into_iter();
     options.notes = notes.chain(shadowed(&flags, lookup, file)).collect();
     complete_start(&mut options, &start, &matches, &|_| None)?;
@@ -429,7 +441,7 @@ fn command(lookup: impl Fn(&str) -> Option<OsString>) -> clap::Command {
         let name = quorate_ctl::variable(arg.get_long()?);
         set(&lookup, &name).filter(|_| arg.is_global_set())
     };
-    Cli::command()
+    secrets::hide_variables(Cli::command())
         .mut_subcommand("start", |start| {
             let start = start.args(etcd_flags::unserved().iter().map(UnsupportedFlag::arg));
             start.mut_args(|arg| with_default(with_go_booleans(arg), for_start))
@@ -460,9 +472,8 @@ fn with_variables(command: clap::Command, lookup: &impl Fn(&str) -> Option<OsStr
         let Some(name) = name.filter(|name| lookup(name).is_some()) else {
             return arg;
         };
-        let is_secret = arg.is_hide_env_values_set();
         let arg = with_go_booleans(arg.env(None::<&'static str>));
-        with_default(arg, |_| set(lookup, &name)).hide_default_value(is_secret)
+        with_default(arg, |_| set(lookup, &name))
     };
     command
         .mut_args(with_variable)
@@ -525,8 +536,8 @@ fn set(lookup: &impl Fn(&str) -> Option<OsString>, name: &str) -> Option<OsStrin
 /// `arg` with the default value that `default` finds for it, if any.
 fn with_default(arg: Arg, default: impl Fn(&Arg) -> Option<OsString>) -> Arg {
     match default(&arg) {
-        // Clap does not count a default as the value of a required flag.
-        Some(value) => arg.default_value(value).required(false),
+        // Clap does not count a default as the value of a required flag. A variable may hold a secret.
+        Some(value) => arg.default_value(value).required(false).hide_default_value(true),
         None => arg,
     }
 }

@@ -100,6 +100,21 @@ impl ServerProcess {
         config.alone()
     }
 
+    /// Checks the configuration and the member list, without opening a port or the data directory.
+    ///
+    /// # Errors
+    /// If [`Self::start`] would refuse them.
+    pub fn check(&self) -> Result<(), StartError> {
+        self.config().check()?;
+        self.options.check(&self.config)?;
+        if let Some(managed) = &self.managed
+            && self.config.peer_tls.is_none()
+        {
+            managed.refuse_https()?;
+        }
+        Ok(())
+    }
+
     /// Starts a server. This waits without a timeout during a recovery, and while a managed member needs a new ID.
     ///
     /// # Errors
@@ -156,15 +171,9 @@ impl ServerProcess {
     #[inline(never)]
     fn start_boxed(&self) -> BoxFuture<'_, Result<Server, StartError>> {
         Box::pin(async move {
-            self.config().check()?;
-            self.options.check(&self.config)?;
+            self.check()?;
             // Storage would take a `member` that is alone for etcd's.
             crate::etcd_guard::check(&self.config.data_dir)?;
-            if let Some(managed) = &self.managed
-                && self.config.peer_tls.is_none()
-            {
-                managed.refuse_https()?;
-            }
             let mut launch = Launch {
                 server: self,
                 probes: JoinSet::new(),

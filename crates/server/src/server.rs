@@ -252,6 +252,17 @@ impl Server {
         raised(&mut self.ready.clone()).await;
     }
 
+    /// Reports in the health status why this member could not restart with its settings. `None` clears the finding.
+    pub fn set_restart_problem(&self, problem: Option<&str>) {
+        use quorate::health::{Cause, Effect, Finding};
+
+        let replica = self.node.replica();
+        let detail = problem.map(|problem| format!("could not restart: {problem}"));
+        let finding =
+            detail.map(|detail| Finding::new(replica.node(), Cause::CannotRestart, Effect::Warning, detail));
+        replica.set_findings("settings", Vec::from_iter(finding));
+    }
+
     /// The first TCP address on which the member listens for clients; `0.0.0.0:0` if it listens on Unix
     /// sockets only.
     pub fn client_addr(&self) -> SocketAddr {

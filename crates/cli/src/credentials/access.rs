@@ -70,7 +70,7 @@ impl SecretFlags {
         }
         Ok(Session {
             file: file.to_owned(),
-            admin: Admin::new(file, credentials.clone())?,
+            admin: Admin::new(file, crate::start::with_local_routes(file, credentials.clone()))?,
             credentials,
         })
     }

@@ -8,11 +8,13 @@ mod next_steps;
 #[cfg(test)]
 mod tests;
 
-use crate::start::{DEFAULT_RETENTION, check_shared_settings, is_loopback_host};
+use crate::start::{DEFAULT_RETENTION, check_contents, is_loopback_host};
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use quorate::managed::Wanted;
-use quorate_ctl::cluster_file::{self, ClusterFile, ListedMember, Settings, parse_host, parse_members};
+use quorate_ctl::cluster_file::{
+    self, ClusterFile, ListedMember, Settings, parse_client_host, parse_members,
+};
 use quorate_ctl::credentials::Credentials;
 use quorate_ctl::output;
 use quorate_server::archive::ArchiveConfig;
@@ -45,7 +47,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "RETENTION", default_value = DEFAULT_RETENTION)]
     auto_compaction_retention: String,
     /// Additional host name or IP address that clients connect to, such as that of a load balancer. Can be repeated
-    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = parse_host)]
+    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = parse_client_host)]
     client_host: Vec<String>,
     /// Directory in which to create cluster.conf and admin/
     #[arg(long, value_name = "DIR", default_value = ".")]
@@ -73,14 +75,14 @@ fn create(options: &Options) -> anyhow::Result<ClusterFile> {
         client_hosts: options.client_host.clone(),
         admin_certificate: Some(record),
     };
-    check_shared_settings(&settings)?;
 
     let file = ClusterFile::new(settings, wanted, secret);
+    check_contents(&file)?;
     check_reachable(&file.members())?;
     let text = file.to_text();
     ensure!(
         ClusterFile::parse(text.as_bytes()).is_ok_and(|parsed| parsed.settings == file.settings),
-        "a setting cannot be stored in a cluster file; remove line breaks, quotes, `#` and surrounding spaces \
+        "a setting cannot be stored in a cluster file; remove line breaks, quotes, `#`, `;` and surrounding spaces \
          from --backup-url and --auto-compaction-retention"
     );
 

@@ -3,8 +3,9 @@
 //! - Unrelated lines stay as they are, and a replaced line stays as a comment.
 //! - Applying the same settings again changes nothing.
 
-use crate::local_member::service::ServiceEnvironment;
+use crate::local_member::service::{ESCAPED, ServiceEnvironment};
 use crate::start::etcd_flags::VARIABLES;
+use quorate_ctl::output::shell_word;
 
 /// An environment file. Its text may contain object storage credentials.
 pub(super) struct Environment {
@@ -43,7 +44,7 @@ impl Environment {
             return;
         }
         self.unset(setting);
-        self.append(&format!("QUORATE_{setting}={value}"));
+        self.append(&format!("QUORATE_{setting}={}", quoted(value)));
     }
 
     /// Records a setting of the cluster file in a comment. The installed file cannot tell what the member was started
@@ -97,6 +98,21 @@ impl Environment {
     }
 }
 
+/// Quotes a value so that systemd and a shell read the same text. Only double quotes allow escapes in both.
+fn quoted(value: &str) -> String {
+    if shell_word(value) == value {
+        return value.to_owned();
+    }
+    let mut text = String::from('"');
+    for character in value.chars() {
+        if ESCAPED.contains(&character) {
+            text.push('\\');
+        }
+        text.push(character);
+    }
+    text + "\""
+}
+
 const MEMBERSHIP: [&str; 4] = [
     "MEMBERS_FILE",
     "INITIAL_CLUSTER",
@@ -113,6 +129,19 @@ const URLS: [&str; 4] = [
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn shell_reads_the_values_that_were_set() {
+        for name in ["o'neil", "a\"b", "$HOME", "a\\b\\", "`true`", "a&b"] {
+            let mut environment = Environment::new("");
+            environment.set("NAME", name);
+            assert_eq!(environment.get("NAME").as_deref(), Some(name));
+
+            let script = environment.text + "printf %s \"$QUORATE_NAME\"";
+            let output = std::process::Command::new("sh").args(["-c", &script]).output();
+            assert_eq!(output.unwrap().stdout, name.as_bytes());
+        }
+    }
 
     #[test]
     fn plaintext_settings_are_converted_once() {

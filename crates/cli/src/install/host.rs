@@ -87,7 +87,8 @@ pub(super) fn read_source(path: &Path) -> anyhow::Result<Vec<u8>> {
 
 /// Checks a plan against the member's marker, the file system and the peers.
 pub(super) fn check(plan: &Plan) -> anyhow::Result<()> {
-    start::check_cluster_file(Path::new(CLUSTER_FILE), &plan.file, &plan.name)?;
+    start::Markers::new(Path::new(CLUSTER_FILE), &plan.name, &plan.member.config.data_dir)
+        .check(&plan.file)?;
     let group = service_group()?;
     if let Ok(directory) = fs::metadata(DIRECTORY) {
         ensure!(

@@ -101,6 +101,12 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
             plan.environment.changed.join(", ")
         ))?;
     }
+    let config = &plan.member.config;
+    say(&format!(
+        "The member listens for clients on {} and for peers on {}.",
+        crate::start::join(&config.listen_client_urls),
+        crate::start::join(&config.listen_peer_urls)
+    ))?;
     for name in &plan.removed {
         say(&format!("This file removes member {name:?} from the cluster."))?;
     }

@@ -39,8 +39,7 @@ impl Plan {
     pub(super) fn new(options: &Options, bytes: &[u8], host: &Host) -> anyhow::Result<Self> {
         let source = options.file.display().to_string();
         let file = ClusterFile::parse(bytes).with_context(|| format!("invalid cluster file {source}"))?;
-        start::check_shared_settings(&file.settings)
-            .with_context(|| format!("invalid cluster file {source}"))?;
+        start::check_contents(&file).with_context(|| format!("invalid cluster file {source}"))?;
         if let Some(installed) = &host.installed {
             let order = file.secret.stage().check_not_before(&installed.secret.stage());
             order.with_context(|| format!("{source} cannot replace {CLUSTER_FILE}"))?;
@@ -263,6 +262,9 @@ fn resolve(variables: &ServiceEnvironment, cluster_file: &Path) -> anyhow::Resul
     let options = args::start_options(arguments, |name| variables.get(name))?;
     let member = LocalMember::new(options, variables.data_dir())?;
     member.config.check()?;
+    if let Some(backup) = &member.options.backup {
+        start::check_backup_location(backup, &member.config.data_dir)?;
+    }
     Ok(member)
 }
 

@@ -27,7 +27,9 @@ impl InvalidClusterFile {
         let mut member = LocalMember::new(options, self.data_dir.clone()).ok()?;
 
         let config = &mut member.config;
-        let peer_url = start::recorded_peer_url(file, &config.name).ok()??;
+        let peer_url = start::Markers::new(file, &config.name, &self.data_dir)
+            .peer_url()
+            .ok()??;
         config.listen_peer_urls = vec![peer_url.clone()];
         config.initial_advertise_peer_urls = vec![peer_url];
         config.use_cluster_secret(file, TlsProtocol::default());

@@ -26,11 +26,7 @@ impl ServiceEnvironment {
             .filter(|line| !line.trim_start().starts_with(['#', ';']));
         let joined = Vec::from_iter(lines).join("\n").replace("\\\n", "");
         for (name, value) in joined.lines().filter_map(|line| line.split_once('=')) {
-            let value = value.trim();
-            let unquoted = ['"', '\'']
-                .into_iter()
-                .find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
-            variables.insert(name.trim().to_owned(), unquoted.unwrap_or(value).to_owned());
+            variables.insert(name.trim().to_owned(), unquoted(value.trim()));
         }
         Self(variables)
     }
@@ -79,6 +75,22 @@ impl ServiceEnvironment {
     }
 }
 
+fn unquoted(value: &str) -> String {
+    let within = |quote: char| value.strip_prefix(quote)?.strip_suffix(quote);
+    let Some(escaped) = within('"') else {
+        return within('\'').unwrap_or(value).to_owned();
+    };
+    let mut text = String::new();
+    let mut characters = escaped.chars().peekable();
+    while let Some(character) = characters.next() {
+        let literal = characters.next_if(|next| character == '\\' && ESCAPED.contains(next));
+        text.push(literal.unwrap_or(character));
+    }
+    text
+}
+
+/// The characters that need a backslash within double quotes.
+pub(crate) const ESCAPED: [char; 4] = ['"', '\\', '$', '`'];
 pub(crate) const FILE: &str = "/etc/default/quorate";
 const STORE_PREFIXES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
 

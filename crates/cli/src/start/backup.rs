@@ -3,7 +3,9 @@
 use anyhow::{Context, ensure};
 use clap::Args;
 use quorate_server::archive::ArchiveConfig;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
+use std::sync::mpsc;
+use std::thread;
 use std::time::Duration;
 
 #[derive(Args)]
@@ -41,11 +43,7 @@ impl Flags {
     }
 
     /// The backup, if there is one. Its key file and its credentials are checked, and no request is made.
-    pub(super) fn archive(
-        &self,
-        is_managed: bool,
-        data_dir: Option<&Path>,
-    ) -> anyhow::Result<Option<ArchiveConfig>> {
+    pub(super) fn archive(&self, is_managed: bool, data_dir: &Path) -> anyhow::Result<Option<ArchiveConfig>> {
         let Some(archive) = self.location()? else {
             let is_expected = self.backup_key_file.is_some() || self.backup_auto_restore;
             ensure!(
@@ -60,13 +58,7 @@ impl Flags {
             "--backup-auto-restore requires --members-file; to restore a cluster that has no members file, \
              use `quorate backup restore`"
         );
-        let absolute = |path: &Path| std::path::absolute(path).ok();
-        let paths = absolute(Path::new(&archive.url())).zip(data_dir.and_then(absolute));
-        ensure!(
-            archive.url().contains("://") || paths.is_none_or(|(backup, data)| !backup.starts_with(data)),
-            "--backup-url is inside --data-dir, so the backup would be lost together with the data; choose \
-             a directory on another disk"
-        );
+        check_backup_location(&archive, data_dir)?;
         archive.check()?;
         Ok(Some(
             archive
@@ -76,10 +68,48 @@ impl Flags {
     }
 }
 
+/// Refuses a backup directory inside the data directory, also if a symbolic link or `..` leads there.
+pub(crate) fn check_backup_location(archive: &ArchiveConfig, data_dir: &Path) -> anyhow::Result<()> {
+    let location = archive.url();
+    if location.contains("://") {
+        return Ok(());
+    }
+    let backup = std::path::absolute(&location)?;
+    let (sender, receiver) = mpsc::channel();
+    // A member must start even if the backup's network file system hangs.
+    thread::Builder::new().spawn(move || sender.send(without_links(&backup)))?;
+    let backup = receiver
+        .recv_timeout(LOOKUP_TIMEOUT)
+        .or_else(|_| std::path::absolute(&location))?;
+    ensure!(
+        !backup.starts_with(without_links(&std::path::absolute(data_dir)?)),
+        "the backup location {location} is inside --data-dir {}, so the backup would be lost together with the \
+         data; set --backup-url, or backup-url in the cluster file, to a directory on another disk",
+        data_dir.display()
+    );
+    Ok(())
+}
+
+/// Resolves an absolute path whose last components need not exist yet.
+fn without_links(path: &Path) -> PathBuf {
+    let mut resolved = PathBuf::new();
+    for component in path.components() {
+        if component == Component::ParentDir {
+            resolved.pop();
+        } else {
+            resolved.push(component);
+            resolved = resolved.canonicalize().unwrap_or(resolved);
+        }
+    }
+    resolved
+}
+
 fn retention(text: &str) -> Result<Duration, &'static str> {
     let time = quorate_ctl::moment::with_days(text).filter(|time| time.as_secs() >= 2);
     time.ok_or("must be a duration of at least 2s with the unit d, h, m or s, such as 7d or 36h")
 }
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {

@@ -15,6 +15,7 @@ mod flags;
 mod recording;
 mod replication;
 mod replicator;
+mod restart_check;
 mod security;
 mod settle;
 mod suites;
@@ -23,9 +24,10 @@ mod table;
 mod unserved;
 mod values;
 
+pub(crate) use backup::check_backup_location;
 pub(crate) use cluster_file::{
-    DEFAULT_RETENTION, awaits_bootstrap, check_cluster_file, check_shared_settings, is_loopback_host,
-    local_name, recorded_peer_url,
+    DEFAULT_RETENTION, Markers, awaits_bootstrap, check_contents, is_loopback_host, local_name,
+    with_local_routes,
 };
 
 use crate::logging;
@@ -41,7 +43,6 @@ use quorate_server::{
     AuthConfig, BcryptCost, ClientTls, Clients, ClusterState, InitialCluster, LearnerPromotion, MemberTls,
     Scheme, Server, ServerConfig, ServerProcess, StartError, StartOptions, Url,
 };
-use replication::OldCluster;
 use std::convert::Infallible;
 use std::env;
 use std::net::Ipv4Addr;
@@ -113,6 +114,13 @@ pub(crate) struct Options {
     applied: Option<cluster_file::Applied>,
 }
 
+/// The settings of a member that have passed the checks of a start.
+struct Checked {
+    config: ServerConfig,
+    options: StartOptions,
+    applied: Option<cluster_file::Applied>,
+}
+
 /// The value of `--initial-cluster-state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum State {
@@ -134,14 +142,28 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let stop = stop_signal()?;
     warn_about_options(&options);
     let members_file = options.cluster.members_file.clone();
-    let further = options.start_options()?;
+    let files = restart_check::files(&options);
     let settings = options.settings.clone();
-    let applied = options.applied.clone();
-    let (config, old_cluster) = options.into_config_and_old_cluster()?;
+    let replication = options.replication.clone();
+    let may_restore = options.backup.backup_auto_restore;
+    let Checked {
+        config,
+        options,
+        applied,
+    } = options.check()?;
+    let old_cluster = replication.old_cluster(&config)?;
+    if let Some(Err(error)) = old_cluster.as_ref().map(|old| old.check(&config)) {
+        // A cluster with data may be serving clients, and must start even if etcd and its credentials are gone.
+        if !may_restore && is_new_member(&config) {
+            return Err(error);
+        }
+        tracing::warn!("{error:#}");
+    }
+    let restart_problems = restart_check::spawn(files)?;
     let name = config.name.clone();
     let member = match &applied {
-        Some(applied) => cluster_file::open_process(applied, config.clone(), further)?,
-        None => ServerProcess::new(config.clone(), further, members_file.clone())?,
+        Some(applied) => cluster_file::open_process(applied, config.clone(), options)?,
+        None => ServerProcess::new(config.clone(), options, members_file.clone())?,
     };
     log_settings(&member.config())?;
     let supervisor = SystemdNotifier::from_environment();
@@ -153,15 +175,16 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             () = &mut stop => return Ok(()),
             never = supervisor.keep_alive(|| member.waiting()) => match never {},
             never = recording::while_waiting(&settings, &config.data_dir, &member) => match never {},
-            never = cluster_file::follow(applied.as_ref(), &name, Phase::Starting) => match never {},
+            never = cluster_file::follow(applied.as_ref(), Phase::Starting) => match never {},
         };
         recording::after_start(&settings, &config.data_dir, &started);
         let server = started.map_err(with_flag)?;
-        let on_ready = || cluster_file::record_join(applied.as_ref(), &name, &member);
+        let on_ready = || cluster_file::record_join(applied.as_ref(), &member);
         let reason = tokio::select! {
             never = announce(&server, &name, &supervisor, on_ready) => match never {},
             never = replicator::supervise(&server, old_cluster.as_ref()) => match never {},
-            never = cluster_file::follow_server(applied.as_ref(), &name, &server) => match never {},
+            never = cluster_file::follow_server(applied.as_ref(), &server) => match never {},
+            never = restart_check::report(restart_problems.clone(), &server) => match never {},
             () = &mut stop => None,
             reason = server.failed() => Some(reason),
         };
@@ -172,26 +195,31 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             server.shutdown().await;
             continue;
         }
-        let outcome = match reason {
-            None => Ok(()),
-            // A removal is intended. With exit code 0, systemd and others that restart failed processes leave
-            // the node stopped.
-            Some(reason) if reason.is_removal() => {
-                if members_file.is_some() {
-                    let flag = applied.as_ref().map_or("--members-file", |_| "--cluster-file");
-                    tracing::warn!("member {name:?} left the cluster: it is not in {flag}");
-                } else {
-                    tracing::warn!("member {name:?}: {reason}");
-                }
-                Ok(())
-            }
-            Some(reason) => Err(anyhow!("member {name:?}: {reason}")),
-        };
+        let list_flag = applied.as_ref().map_or("--members-file", |_| "--cluster-file");
+        let outcome = exit_outcome(&name, reason, members_file.map(|_| list_flag));
         tracing::info!(%name, "stopping member");
         supervisor.tell("STOPPING=1\nSTATUS=Stopping").await;
         server.shutdown().await;
         return outcome;
     }
+}
+
+/// Returns the result of a process whose member has stopped. `list_flag` names the member list of a managed cluster.
+fn exit_outcome(name: &str, reason: Option<quorate::Stopped>, list_flag: Option<&str>) -> anyhow::Result<()> {
+    let Some(reason) = reason else { return Ok(()) };
+    // A removal is intended. With exit code 0, systemd and others that restart failed processes leave the node stopped.
+    ensure!(reason.is_removal(), "member {name:?}: {reason}");
+    if let Some(flag) = list_flag {
+        tracing::warn!("member {name:?} left the cluster: it is not in {flag}");
+    } else {
+        tracing::warn!("member {name:?}: {reason}");
+    }
+    Ok(())
+}
+
+fn is_new_member(config: &ServerConfig) -> bool {
+    config.initial_cluster_state == ClusterState::New
+        && !config.data_dir.join(quorate::storage::identity::FILE).exists()
 }
 
 fn log_restart(name: &str, reason: &quorate::Stopped) {
@@ -324,6 +352,11 @@ pub(crate) fn names(flag: &Arg) -> Vec<&str> {
 }
 
 impl Options {
+    /// Notes that these settings were read from a configuration file.
+    pub(crate) fn set_config_file(&mut self, file: &Path) {
+        self.member.config_file = Some(file.to_owned());
+    }
+
     #[cfg(test)]
     pub(crate) fn name(&self) -> &str {
         &self.member.name
@@ -332,6 +365,27 @@ impl Options {
     #[cfg(test)]
     pub(crate) fn log_outputs(&self) -> &[logging::Output] {
         &self.log.log_outputs
+    }
+
+    /// Checks the settings and the files that they name. Changes nothing, so a running member can repeat it.
+    fn check(self) -> anyhow::Result<Checked> {
+        let applied = self.applied.clone();
+        if let Some(applied) = &applied {
+            let validated = applied.validate(&applied.file);
+            validated.with_context(|| format!("cannot use cluster file {}", applied.path.display()))?;
+        }
+        let options = self.start_options()?;
+        let config = self.into_config()?;
+        Ok(Checked {
+            config,
+            options,
+            applied,
+        })
+    }
+
+    fn effective_data_dir(&self) -> PathBuf {
+        self.data_dir()
+            .unwrap_or_else(|| named_data_dir(&self.member.name))
     }
 
     fn start_options(&self) -> anyhow::Result<StartOptions> {
@@ -347,27 +401,8 @@ impl Options {
         options.leader_priority = self.pace.leader_priority;
         options.hosts_replicator = self.replication.is_set();
         options.dashboard = self.connections.dashboard();
-        options.backup = self.backup.archive(is_managed, self.member.data_dir.as_deref())?;
+        options.backup = self.backup.archive(is_managed, &self.effective_data_dir())?;
         Ok(options)
-    }
-
-    /// As [`Self::into_config`], and also returns the cluster in `--replicate-from`.
-    fn into_config_and_old_cluster(self) -> anyhow::Result<(ServerConfig, Option<OldCluster>)> {
-        let replication = self.replication.clone();
-        let may_restore = self.backup.backup_auto_restore;
-        let config = self.into_config()?;
-        let old_cluster = replication.old_cluster(&config)?;
-        if let Some(Err(error)) = old_cluster.as_ref().map(|old| old.check(&config)) {
-            // A cluster with data may be serving clients, and must start even if etcd and its credentials are gone.
-            let may_have_data = may_restore
-                || config.initial_cluster_state == ClusterState::Existing
-                || config.data_dir.join(quorate::storage::identity::FILE).exists();
-            if !may_have_data {
-                return Err(error);
-            }
-            tracing::warn!("{error:#}");
-        }
-        Ok((config, old_cluster))
     }
 
     /// The server's configuration, with defaults for what was left out.
@@ -500,9 +535,13 @@ impl flags::Cluster {
     }
 }
 
+fn named_data_dir(name: &str) -> PathBuf {
+    format!("{name}.quorate").into()
+}
+
 /// `NAME.quorate`, unless that would be a new and empty store beside the data in etcd's default, `NAME.etcd`.
 fn default_data_dir(name: &str) -> anyhow::Result<PathBuf> {
-    let (ours, etcds) = (PathBuf::from(format!("{name}.quorate")), format!("{name}.etcd"));
+    let (ours, etcds) = (named_data_dir(name), format!("{name}.etcd"));
     ensure!(
         ours.exists() || !Path::new(&etcds).join("member").exists(),
         "found data in {etcds}, but Quorate's default data directory {} does not exist; set --data-dir \

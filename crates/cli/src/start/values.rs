@@ -1,7 +1,7 @@
 //! Parsers for values of flags that have a form of their own.
 
 use crate::args::{positive, whole};
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use quorate_server::AutoCompaction;
 use std::num::NonZeroU64;
 use std::str::FromStr;
@@ -88,12 +88,12 @@ pub(super) fn auto_compaction(mode: &str, retention: &str) -> anyhow::Result<Opt
         return Ok(Some(AutoCompaction::Revisions(kept)));
     }
     let kept = match number {
-        Some(hours) => quorate_ctl::duration::parse(&format!("{hours}h")),
-        None => duration(retention),
+        Some(hours) => quorate_ctl::duration::parse(&format!("{hours}h")).ok(),
+        None => quorate_ctl::moment::with_days(retention),
     };
-    let kept = kept.map_err(|_| {
-        anyhow!(
-            "--auto-compaction-retention {retention:?} must be a number of hours or a duration such as 30m"
+    let kept = kept.with_context(|| {
+        format!(
+            "--auto-compaction-retention {retention:?} must be a number of hours or a duration such as 30m or 7d"
         )
     })?;
     Ok((!kept.is_zero()).then_some(AutoCompaction::Periodic(kept)))
@@ -142,6 +142,7 @@ mod tests {
         assert_eq!(kept("periodic", "0"), None);
         assert_eq!(kept("periodic", "1"), periodic(3600));
         assert_eq!(kept("periodic", "30m"), periodic(1800));
+        assert_eq!(kept("periodic", "7d"), periodic(7 * 24 * 3600));
         assert_eq!(kept("revision", "1000"), Some(AutoCompaction::Revisions(1000)));
         for (mode, retention) in [("revision", "1h"), ("periodic", "soon"), ("periodic", "-1")] {
             let error = auto_compaction(mode, retention).unwrap_err().to_string();

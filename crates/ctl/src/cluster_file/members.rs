@@ -34,7 +34,9 @@ pub enum MemberError {
     #[error("the IPv6 address {0} needs brackets; write [ADDRESS] or [ADDRESS]:PORT")]
     Brackets(Ipv6Addr),
     /// The name cannot be part of a file name.
-    #[error("invalid member name {0:?}; use at most {MAX_NAME_BYTES} bytes, no `/` and no leading `-`")]
+    #[error(
+        "invalid member name {0:?}; use at most {MAX_NAME_BYTES} bytes, no `/` and no leading `-` or `;`"
+    )]
     Name(String),
     /// A certificate cannot name the member's host.
     #[error("host {:?} of member {:?} is not a valid DNS name or IP address", .0.host, .0.name)]
@@ -157,7 +159,10 @@ fn validate(wanted: &Wanted) -> Result<(), MemberError> {
     let mut owners = BTreeMap::new();
     for member in wanted.members().iter().map(ListedMember::from) {
         // The name becomes part of file names and command lines.
-        if member.name.len() > MAX_NAME_BYTES || member.name.contains('/') || member.name.starts_with('-') {
+        if member.name.len() > MAX_NAME_BYTES
+            || member.name.contains('/')
+            || member.name.starts_with(['-', ';'])
+        {
             return Err(MemberError::Name(member.name));
         }
         if member.client_port() == 0 {

@@ -6,17 +6,19 @@
 
 mod members;
 mod settings;
+pub(crate) mod syntax;
 #[cfg(test)]
 mod tests;
 
 pub use members::{ListedMember, MemberError, client_port, parse_members};
-pub use settings::{SettingError, Settings, parse_host};
+pub use settings::{SettingError, Settings, parse_client_host, parse_host};
 
 use anyhow::{Context, ensure};
 use quorate_node::managed::{Site, Wanted};
 use quorate_tls::{ClusterSecret, SecretError};
 use std::fs;
 use std::path::Path;
+use syntax::without_comment;
 
 /// The contents of a valid cluster file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +55,9 @@ pub enum ClusterFileError {
     /// The member list is invalid.
     #[error(transparent)]
     Members(#[from] MemberError),
+    /// The line with this number has a character in a legacy encoding, outside a comment.
+    #[error("line {0}: a character is not valid UTF-8; save the file as UTF-8")]
+    Encoding(usize),
 }
 
 impl ClusterFile {
@@ -81,15 +86,26 @@ impl ClusterFile {
     /// # Errors
     /// Fails if any part of the file is invalid.
     pub fn parse(bytes: &[u8]) -> Result<Self, ClusterFileError> {
-        let text = quorate_tls::decode_text(bytes).ok_or(ClusterFileError::NotText)?;
+        let text = syntax::decode(bytes).ok_or(ClusterFileError::NotText)?;
         let (before, secret, after) = ClusterSecret::split(&text)?;
         if after.lines().any(|line| !without_comment(line).is_empty()) {
             return Err(ClusterFileError::TextAfterSecret);
         }
 
         let mut lines: Vec<&str> = before.lines().map(without_comment).collect();
-        let heading = lines.iter().position(|line| *line == MEMBERS_HEADING);
+        if let Some(index) = lines
+            .iter()
+            .position(|line| line.contains(char::REPLACEMENT_CHARACTER))
+        {
+            return Err(ClusterFileError::Encoding(index + 1));
+        }
+        let is_heading = |line: &&str| line.replace(' ', "").eq_ignore_ascii_case(MEMBERS_HEADING);
+        let heading = lines.iter().position(is_heading);
         let heading = heading.ok_or(ClusterFileError::NoMembers)?;
+        for (number, line) in (1..).zip(&lines).skip(heading) {
+            settings::check_member_line(line)
+                .map_err(|problem| ClusterFileError::Setting(number, problem))?;
+        }
         let settings = Settings::parse(&lines[..heading])?;
 
         // Blank lines in place of the settings keep the line numbers in errors correct.
@@ -148,13 +164,6 @@ fn read_bytes(path: &Path) -> anyhow::Result<Vec<u8>> {
         "it exceeds the maximum size of 1 MiB"
     );
     Ok(fs::read(path)?)
-}
-
-/// A `#` inside a word does not start a comment, because a path may contain one.
-fn without_comment(line: &str) -> &str {
-    let mut candidates = line.match_indices('#').map(|(position, _)| &line[..position]);
-    let content = candidates.find(|before| before.is_empty() || before.ends_with(char::is_whitespace));
-    content.unwrap_or(line).trim()
 }
 
 /// The name that `quorate init` gives the file.

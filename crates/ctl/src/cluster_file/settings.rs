@@ -1,6 +1,7 @@
 //! The `KEY = VALUE` lines at the top of a cluster file.
 
 use super::ClusterFileError;
+use super::syntax::{self, VERSION, is_word};
 use quorate_tls::CertificateRecord;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -43,6 +44,20 @@ pub enum SettingError {
     /// The administrator's certificate record is malformed.
     #[error("{ADMIN_CERTIFICATE} is corrupt; restore the line that `quorate init` wrote")]
     AdminCertificate,
+    /// The format version is not a version number.
+    #[error("invalid format version; set it to {VERSION}")]
+    InvalidFormat,
+    /// A quoted value does not end.
+    #[error(
+        "the closing quote is missing; note that `#` or `;` after a space starts a comment, also in quotes"
+    )]
+    Quote,
+    /// A wildcard is not the whole first label of a name.
+    #[error("a wildcard must be followed by a domain with at least two labels, as in *.example.com")]
+    Wildcard,
+    /// The setting with this key is in the member list.
+    #[error("{0} is a setting, not a member; move this line above `[members]`")]
+    BelowMembers(&'static str),
 }
 
 impl Settings {
@@ -61,10 +76,10 @@ impl Settings {
     pub(super) fn parse(lines: &[&str]) -> Result<Self, ClusterFileError> {
         let mut settings = Self::default();
         let mut seen = BTreeSet::new();
-        for (number, line) in (1..).zip(lines).filter(|(_, line)| !line.is_empty()) {
+        for (number, line) in syntax::setting_lines(lines) {
             let in_line = |problem| ClusterFileError::Setting(number, problem);
-            let (key, value) = split(line).map_err(in_line)?;
-            if !seen.insert(key) {
+            let (key, value) = syntax::split(&line).map_err(in_line)?;
+            if !seen.insert(key.to_owned()) {
                 return Err(in_line(SettingError::Duplicate(key.to_owned())));
             }
             settings.set(key, value).map_err(in_line)?;
@@ -87,13 +102,13 @@ impl Settings {
     fn set(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
         let optional = Some(value).filter(|value| !value.is_empty());
         match key {
-            FORMAT if value == VERSION => {}
-            FORMAT => return Err(SettingError::Format),
+            FORMAT => syntax::check_version(value)?,
             BACKUP_URL => self.backup_url = optional.map(str::to_owned),
             RETENTION => self.auto_compaction_retention = optional.map(str::to_owned),
             CLIENT_HOSTS => {
-                let hosts = value.split([',', ' ']).filter(|host| !host.is_empty());
-                self.client_hosts = hosts.map(parse_host).collect::<Result<_, _>>()?;
+                self.client_hosts = syntax::items(value)
+                    .map(parse_client_host)
+                    .collect::<Result<_, _>>()?;
             }
             ADMIN_CERTIFICATE => {
                 let record = optional.map(str::parse).transpose();
@@ -136,24 +151,43 @@ pub fn parse_host(text: &str) -> Result<String, SettingError> {
     Ok(name.to_ascii_lowercase())
 }
 
-/// Splits a line into its key and value. The key is a plain word, so an error may quote it.
-fn split(line: &str) -> Result<(&str, &str), SettingError> {
-    match line.split_once('=') {
-        Some((key, value)) if is_word(key.trim()) => Ok((key.trim(), value.trim().trim_matches(['"', '\'']))),
-        _ => Err(SettingError::Syntax),
+/// Like [`parse_host`], and also accepts a wildcard name such as `*.example.com`.
+///
+/// # Errors
+/// Fails if a certificate cannot name the host.
+pub fn parse_client_host(text: &str) -> Result<String, SettingError> {
+    if !text.contains('*') {
+        return parse_host(text);
+    }
+    let domain = text.strip_prefix("*.").and_then(|domain| parse_host(domain).ok());
+    let domain = domain.filter(|domain| domain.contains('.') && domain.parse::<IpAddr>().is_err());
+    domain
+        .map(|domain| format!("*.{domain}"))
+        .ok_or(SettingError::Wildcard)
+}
+
+/// Refuses a setting in the member list, where it would be read as a member that never starts.
+pub(super) fn check_member_line(line: &str) -> Result<(), SettingError> {
+    let Ok((name, value)) = syntax::split(line) else {
+        return Ok(());
+    };
+    let stem = |key: &str| {
+        key.to_ascii_lowercase()
+            .trim_end_matches('s')
+            .replace(['-', '_'], "")
+    };
+    let keys = [FORMAT, BACKUP_URL, RETENTION, CLIENT_HOSTS, ADMIN_CERTIFICATE];
+    match keys.into_iter().find(|key| stem(key) == stem(name)) {
+        // This ordinary word can also be the name of a member.
+        Some(FORMAT) if value.parse::<u32>().is_err() => Ok(()),
+        Some(key) => Err(SettingError::BelowMembers(key)),
+        None => Ok(()),
     }
 }
 
-fn is_word(text: &str) -> bool {
-    let is_word_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    (1..=MAX_LABEL_BYTES).contains(&text.len()) && text.bytes().all(is_word_byte)
-}
-
-const VERSION: &str = "1";
 const FORMAT: &str = "format";
 const BACKUP_URL: &str = "backup-url";
 const RETENTION: &str = "auto-compaction-retention";
 const CLIENT_HOSTS: &str = "client-hosts";
 const ADMIN_CERTIFICATE: &str = "admin-certificate";
 const MAX_HOST_BYTES: usize = 253;
-const MAX_LABEL_BYTES: usize = 63;

@@ -57,6 +57,11 @@ fn errors_name_the_mistake() {
     let text = golden();
     for (from, to, expected) in [
         ("format = 1", "format = 2", "upgrade Quorate"),
+        ("format = 1", "format = one", "line 5: invalid format version"),
+        ("= 24h", "= \"24 #h\"", "line 7: the closing quote"),
+        ("db.example", "db*.example", "line 8: a wildcard"),
+        ("b=192.", "//b=192.", "line 15: a comment must start with `#`"),
+        ("b=192.", "Client_Host=192.", "line 15: client-hosts is a setting"),
         ("format = 1", "", "`format = 1` is missing"),
         ("[members]", "", "`[members]` is missing"),
         (
@@ -98,4 +103,64 @@ fn errors_name_the_mistake() {
         assert!(error.contains(expected), "{to}: {error}");
         assert!(!error.contains("hunter2"), "{error}");
     }
+}
+
+fn parse_head(head: &[u8]) -> Result<ClusterFile, String> {
+    let secret = ClusterSecret::generate().unwrap().to_text();
+    ClusterFile::parse(&[head, secret.as_bytes()].concat()).map_err(|error| error.to_string())
+}
+
+fn edited(name: &str) -> Result<ClusterFile, String> {
+    parse_head(&fs::read(format!("tests/edited/cluster-{name}.head")).unwrap())
+}
+
+#[test]
+fn hand_edited_files_are_read_as_meant() {
+    for (name, hosts) in [
+        ("days", ""),
+        ("latin1-comment", ""),
+        ("semicolon-comment", ""),
+        ("quoted-hosts", "a.test b.test"),
+        ("wildcard-host", "*.db.test"),
+    ] {
+        let file = edited(name).unwrap();
+        assert_eq!(file.members().len(), 3, "{name}");
+        assert_eq!(file.settings.client_hosts.join(" "), hosts, "{name}");
+    }
+    assert_eq!(
+        edited("setting-below-members").unwrap_err(),
+        "line 7: client-hosts is a setting, not a member; move this line above `[members]`"
+    );
+    assert!(edited("typo").unwrap_err().starts_with("line 2: unknown setting"));
+}
+
+#[test]
+fn lists_may_be_written_in_common_ways() {
+    for list in [
+        "x\ty",
+        "x; y ; comment",
+        "x,\n  y",
+        "x \\\n y",
+        "[\"x\", 'y']",
+        "“x”, “y”",
+        "x, y,",
+    ] {
+        let file = parse_head(format!("client-hosts = {list}\nformat = 1\n[Members]\nformat=a\n").as_bytes());
+        assert_eq!(file.unwrap().settings.client_hosts, ["x", "y"], "{list}");
+    }
+}
+
+#[test]
+fn encoding_of_a_path_is_not_guessed() {
+    let error = parse_head(b"format = 1\nbackup-url = /z\xfcrich\n[members]\na=a\n").unwrap_err();
+    assert!(
+        error.starts_with("line 2: a character is not valid UTF-8"),
+        "{error}"
+    );
+}
+
+#[test]
+fn plain_members_file_does_not_list_a_commented_member() {
+    let error = "a=a:1\nb=b:1\n;c=c:1".parse::<Wanted>().unwrap_err();
+    assert_eq!(error.to_string(), "line 3: a comment must start with `#`");
 }

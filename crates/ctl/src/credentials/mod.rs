@@ -10,10 +10,10 @@ mod tests;
 
 pub(crate) use source::Source;
 
-use crate::cluster_file::ClusterFile;
+use crate::cluster_file::{ClusterFile, SettingError, syntax};
 use crate::list;
 use anyhow::{Context, bail, ensure};
-use quorate_tls::{ClusterSecret, PeerCertificate, PemCredentials, decode_text};
+use quorate_tls::{ClusterSecret, PeerCertificate, PemCredentials};
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
@@ -64,25 +64,13 @@ impl Credentials {
     /// # Errors
     /// If the file is incomplete, or has another format.
     pub fn parse(bytes: &[u8]) -> anyhow::Result<Self> {
-        let text = decode_text(bytes).context(NOT_CREDENTIALS)?;
-        let lines = text.lines().map(str::trim).zip(1usize..);
-        let mut lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
-        let mut setting = |name: &str| {
-            let (key, value) = lines.next()?.0.split_once('=')?;
-            (key.trim() == name).then(|| value.trim().to_owned())
-        };
+        let text = syntax::decode(bytes).context(NOT_CREDENTIALS)?;
+        let lines = Vec::from_iter(text.lines().map(syntax::without_comment));
+        let settings = lines.iter().take_while(|line| !line.starts_with("-----")).count();
+        let endpoints = parse_settings(&lines[..settings])?;
 
-        let format = setting("credentials-format").context(NOT_CREDENTIALS)?;
-        ensure!(
-            format == "1",
-            "the file has an unsupported format version; upgrade Quorate"
-        );
-        let endpoints = list::urls(setting("endpoints").as_slice());
-        ensure!(
-            !endpoints.is_empty() && endpoints.iter().all(|url| url.starts_with("https://")),
-            "the second setting must be `endpoints = https://HOST:PORT,...`"
-        );
-
+        let lines = lines.into_iter().zip(1usize..).skip(settings);
+        let mut lines = lines.filter(|(line, _)| !line.is_empty());
         let pem = PemCredentials {
             authority: pem_block(&mut lines, "CERTIFICATE")?,
             certificate: pem_block(&mut lines, "CERTIFICATE")?,
@@ -128,6 +116,32 @@ pub fn unix_now() -> i64 {
     chrono::DateTime::<chrono::Utc>::from(std::time::SystemTime::now()).timestamp()
 }
 
+/// Checks the lines above the certificates, and returns the endpoints.
+fn parse_settings(lines: &[&str]) -> anyhow::Result<Vec<String>> {
+    ensure!(lines.iter().any(|line| line.starts_with(FORMAT)), NOT_CREDENTIALS);
+    let mut endpoints = None;
+    for (number, line) in syntax::setting_lines(lines) {
+        let mut read = || match syntax::split(&line)? {
+            (FORMAT, value) => Ok(syntax::check_version(value)?),
+            (ENDPOINTS, _) if endpoints.is_some() => bail!(SettingError::Duplicate(ENDPOINTS.to_owned())),
+            (ENDPOINTS, value) => parse_endpoints(value).map(|urls| endpoints = Some(urls)),
+            _ => bail!("unknown setting; expected {FORMAT} or {ENDPOINTS}"),
+        };
+        read().with_context(|| format!("line {number}"))?;
+    }
+    endpoints
+        .context("the line `endpoints = https://HOST:PORT,...` is missing; add it above the certificates")
+}
+
+fn parse_endpoints(value: &str) -> anyhow::Result<Vec<String>> {
+    let urls = list::urls(&Vec::from_iter(syntax::items(value).map(str::to_owned)));
+    ensure!(
+        !urls.is_empty() && urls.iter().all(|url| url.starts_with("https://")),
+        "expected `endpoints = https://HOST:PORT,...`"
+    );
+    Ok(urls)
+}
+
 fn pem_block<'a>(lines: &mut impl Iterator<Item = (&'a str, usize)>, label: &str) -> anyhow::Result<String> {
     let (first, number) = lines.next().context(TRUNCATED)?;
     ensure!(
@@ -160,6 +174,8 @@ pub const FILE_NAME: &str = "credentials.conf";
 /// The environment variable for `--credentials`.
 pub const VARIABLE: &str = "QUORATE_CREDENTIALS";
 
+const FORMAT: &str = "credentials-format";
+const ENDPOINTS: &str = "endpoints";
 const MAX_FILE_BYTES: u64 = 1 << 20;
 const TRUNCATED: &str = "the file is truncated; copy it again";
 const NOT_CREDENTIALS: &str = "not a credentials file; use the credentials.conf written by `quorate init` or `quorate credentials issue`";

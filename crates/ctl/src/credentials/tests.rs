@@ -131,3 +131,16 @@ fn endpoints_can_be_overridden_but_certificates_cannot() {
             .contains("cannot be combined")
     );
 }
+
+#[test]
+fn hand_edited_files_are_read_as_meant() {
+    let blocks = &GOLDEN[GOLDEN.find("-----BEGIN").unwrap()..];
+    let urls = ["https://127.0.0.2:2379", "https://127.0.0.3:2379"];
+    for (name, count) in [("quoted", 1), ("comments", 1), ("two-lines", 2)] {
+        let head = fs::read_to_string(format!("tests/edited/credentials-{name}.head")).unwrap();
+        let parsed = Credentials::parse((head + blocks).as_bytes()).unwrap();
+        assert_eq!(parsed.endpoints, urls[..count], "{name}");
+    }
+    let error = Credentials::parse(GOLDEN.replace("endpoints =", "endpoint =").as_bytes()).unwrap_err();
+    assert!(format!("{error:#}").starts_with("line 3: unknown setting"));
+}

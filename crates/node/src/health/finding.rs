@@ -298,6 +298,18 @@ causes! {
     SingleCopy = "single_copy",
         "Losing that member's disk would lose acknowledged writes. Start, repair or add another full member, \
          which then catches up automatically.";
+    /// The member is running, but a file or directory that it needs at startup has become unusable.
+    CannotRestart = "cannot_restart",
+        "Correct the named file or directory before the member restarts. Until then, the member keeps running with \
+         what it loaded earlier.";
+    /// The file system of the data directory has few or no free inodes.
+    InodesLow = "inodes_low",
+        "Delete unrelated files from the member's file system, and check the result with `df -i`. Without free \
+         inodes, the member can neither save a snapshot nor restart.";
+    /// An active client cannot connect, although its certificate was not revoked. Only the server reports this cause.
+    ClientLockedOut = "client_locked_out",
+        "Renew the certificate with `quorate credentials issue USER` or with your own CA, and restart the client. \
+         If the client should no longer have access, revoke its certificate.";
 }
 
 impl Finding {

@@ -87,6 +87,8 @@ pub struct WantedError(String);
 enum SyntaxError {
     #[error("expected each member as NAME=HOST:PORT, optionally followed by `witness`, `standby` or both")]
     Member,
+    #[error("a comment must start with `#`")]
+    Comment,
     #[error("missing or invalid peer port; expected a port from 1 to 65535, as in a=10.0.0.1:2380")]
     Port,
     #[error(
@@ -224,6 +226,10 @@ impl Wanted {
         match *words {
             // A blank line, a comment or a trailing comma.
             [] => {}
+            // A member that is commented out in another syntax would otherwise be listed under a new name.
+            [first, ..] if first.starts_with(';') || first.starts_with("//") => {
+                return Err(SyntaxError::Comment);
+            }
             // Two survivors would each bootstrap a cluster.
             ["recover", ..] if self.recovery.is_some() => return Err(SyntaxError::SecondRecoverLine),
             ["recover", survivor, cluster, last] => {

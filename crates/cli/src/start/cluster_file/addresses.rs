@@ -1,17 +1,15 @@
-//! Decides which listed member belongs to this machine, and which addresses it listens on.
-//!
-//! A member listens on its listed address if it can. Otherwise it listens on all interfaces, which is safe because
-//! both ports require a certificate.
+//! Decides which listed members belong to this machine.
 
+use super::listeners::Listeners;
 use quorate_ctl::cluster_file::{ClusterFile, ListedMember};
-use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs, UdpSocket};
 use std::thread;
 
 /// The listed members, with the locations of their hosts.
 pub(super) struct Hosts(Vec<(ListedMember, Location)>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Location {
+pub(super) enum Location {
     /// The host has these addresses of this machine, of which there is at least one.
     Local(Vec<IpAddr>),
     /// The host is another machine, or this machine's address outside a NAT.
@@ -95,24 +93,18 @@ impl Hosts {
     }
 
     /// Returns the addresses on which the member `name` listens in order to be reachable at `host`.
-    pub(super) fn listen_addresses(&self, name: &str, host: &str) -> Vec<IpAddr> {
+    pub(super) fn listeners(&self, name: &str, host: &str, client_hosts: &[String]) -> Listeners {
         let (location, shares_port) = match self.find(name) {
             Some((member, location)) => (location.clone(), self.shares_port(member)),
             None => (locate(host), false),
         };
-        let Location::Local(addresses) = location else {
-            return vec![ALL_INTERFACES];
-        };
-        // Debian maps the machine's own name to 127.0.1.1, whereas other machines resolve it to a network address.
-        let is_local_alias = addresses.iter().any(IpAddr::is_loopback) && !is_loopback_host(host);
-        if is_local_alias && !shares_port {
-            vec![ALL_INTERFACES]
-        } else {
-            addresses
+        if shares_port && let Location::Local(addresses) = location {
+            return Listeners::only(addresses);
         }
+        Listeners::choose(host, location, client_hosts)
     }
 
-    /// True if listening on all interfaces would take a port from another member on this machine.
+    /// True if listening on further addresses could take a port from another member on this machine.
     fn shares_port(&self, member: &ListedMember) -> bool {
         self.local()
             .any(|other| other != member && other.peer_port.abs_diff(member.peer_port) <= 1)
@@ -139,7 +131,6 @@ impl Hosts {
     }
 }
 
-/// An address is local if a socket can be bound to it. The socket sends nothing.
 fn locate(host: &str) -> Location {
     let Ok(resolved) = (host, 0).to_socket_addrs() else {
         return Location::Unresolved;
@@ -147,7 +138,7 @@ fn locate(host: &str) -> Location {
     let mut addresses = Vec::from_iter(resolved.map(|address| address.ip()));
     addresses.sort();
     addresses.dedup();
-    addresses.retain(|address| UdpSocket::bind((*address, 0)).is_ok());
+    addresses.retain(|address| is_local(*address));
     if addresses.is_empty() {
         Location::Remote
     } else {
@@ -155,8 +146,23 @@ fn locate(host: &str) -> Location {
     }
 }
 
-/// A listener on this address accepts IPv6 too, if the machine supports it.
-const ALL_INTERFACES: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+/// True if the kernel would send from `address` to itself. The socket sends nothing.
+///
+/// Binding alone proves nothing with `ip_nonlocal_bind`, and listing the interfaces needs a netlink socket, which the
+/// systemd unit forbids.
+pub(super) fn is_local(address: IpAddr) -> bool {
+    // IPv4 refuses to route from a foreign source. IPv6 does not, but selects a local destination as its own source.
+    let address = address.to_canonical();
+    let source = match address {
+        IpAddr::V4(_) => address,
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let routed = UdpSocket::bind((source, 0)).and_then(|socket| {
+        socket.connect((address, socket.local_addr()?.port()))?;
+        socket.local_addr()
+    });
+    routed.is_ok_and(|own| own.ip() == address)
+}
 
 #[cfg(test)]
 mod tests {
@@ -183,16 +189,18 @@ mod tests {
     #[test]
     fn member_listens_where_its_peers_can_reach_it() {
         for (host, own, second, expected) in [
-            ("one", local("192.0.2.1"), Remote, "192.0.2.1"),
-            ("one", local("2001:db8::1"), Remote, "2001:db8::1"),
+            ("one", local("192.0.2.1"), Remote, "0.0.0.0"),
+            ("192.0.2.1", local("192.0.2.1"), Remote, "192.0.2.1"),
+            ("one", local("2001:db8::1"), local("2001:db8::2"), "2001:db8::1"),
             ("one", local("127.0.1.1"), Remote, "0.0.0.0"),
             ("one", local("127.0.1.1"), local("127.0.1.2"), "127.0.1.1"),
             ("localhost", local("127.0.0.1"), Remote, "127.0.0.1"),
             ("192.0.2.1", Remote, Remote, "0.0.0.0"),
             ("one", Unresolved, Remote, "0.0.0.0"),
         ] {
-            let addresses = hosts(host, [own, second, Remote]).listen_addresses("a", host);
-            assert_eq!(addresses, [expected.parse::<IpAddr>().unwrap()]);
+            let addresses = hosts(host, [own, second, Remote]).listeners("a", host, &[]).peer;
+            assert_eq!(addresses[0], expected.parse::<IpAddr>().unwrap());
+            assert!(addresses[1..].iter().all(IpAddr::is_loopback));
         }
     }
 

@@ -1,13 +1,17 @@
-//! The file beside the cluster file in which a member records that it has been part of the cluster.
+//! The file in which a member records that it has been part of the cluster. It contains no secret.
 //!
-//! It is outside the data directory so that it survives a lost or unmounted disk. Each member has its own, so several
-//! members can share a cluster file. It contains no secret.
+//! It belongs beside the cluster file, where it survives a lost or unmounted data disk. If that directory is read-only,
+//! it goes beside the data directory, and as a last resort into it. A marker in any of these locations counts.
 
 use anyhow::Context;
 use quorate_ctl::cluster_file::ClusterFile;
 use quorate_server::{ClusterState, ServerConfig, Url};
 use quorate_tls::SecretStage;
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
+use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::{fs, io};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,55 +21,139 @@ pub(super) struct Marker {
     pub(super) peer_url: Url,
 }
 
-/// Refuses `file` if the member `name` has used another cluster's secret, or a later one, from `cluster_file`.
-pub(crate) fn check_cluster_file(cluster_file: &Path, file: &ClusterFile, name: &str) -> anyhow::Result<()> {
-    let path = path(cluster_file, name);
-    if let Some(marker) = Marker::read(&path)?
-        && let Err(problem) = file.secret.stage().check_not_before(&marker.stage)
-    {
-        anyhow::bail!(
-            "{problem} (to replace the secret of member {name:?} deliberately, delete {})",
-            path.display()
-        );
-    }
-    Ok(())
+/// The locations of one member's marker.
+#[derive(Clone)]
+pub(crate) struct Markers {
+    name: String,
+    /// In order of preference.
+    outside: [PathBuf; 2],
+    in_data_dir: PathBuf,
 }
 
 /// True if a member with a cluster file has never joined, and may bootstrap a new cluster.
 pub(crate) fn awaits_bootstrap(config: &ServerConfig) -> bool {
-    let has_never_joined = config
+    let markers = config
         .cluster_secret()
-        .is_some_and(|file| matches!(Marker::read(&path(file, &config.name)), Ok(None)));
+        .map(|file| Markers::new(file, &config.name, &config.data_dir));
+    let has_never_joined = markers.is_some_and(|markers| matches!(markers.peer_url(), Ok(None)));
     has_never_joined && config.initial_cluster_state == ClusterState::New
 }
 
-/// Returns the peer URL that the member `name` last used, or `None` if it has never joined.
-pub(crate) fn recorded_peer_url(cluster_file: &Path, name: &str) -> anyhow::Result<Option<Url>> {
-    Ok(Marker::read(&path(cluster_file, name))?.map(|marker| marker.peer_url))
-}
-
+/// Returns the preferred location. It has the member's name, so that several members can share a cluster file.
 pub(super) fn path(cluster_file: &Path, name: &str) -> PathBuf {
     let mut path = cluster_file.as_os_str().to_owned();
     path.push(format!(".{name}.state"));
     path.into()
 }
 
+impl Markers {
+    pub(crate) fn new(cluster_file: &Path, name: &str, data_dir: &Path) -> Self {
+        // This also removes a trailing slash or dot, after which the suffix would name a file inside the directory.
+        let absolute = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
+        let data_dir = absolute.components().as_path();
+        Self {
+            name: name.to_owned(),
+            outside: [path(cluster_file, name), path(data_dir, name)],
+            in_data_dir: data_dir.join(format!("{name}.state")),
+        }
+    }
+
+    /// Refuses `file` if the member has used another cluster's secret, or a later one.
+    pub(crate) fn check(&self, file: &ClusterFile) -> anyhow::Result<()> {
+        for path in self.paths() {
+            if let Some(marker) = Marker::read(path)?
+                && let Err(problem) = file.secret.stage().check_not_before(&marker.stage)
+            {
+                anyhow::bail!(
+                    "{problem} (to replace the secret of member {:?} deliberately, delete {})",
+                    self.name,
+                    path.display()
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the peer URL that the member last used, or `None` if it has never joined.
+    pub(crate) fn peer_url(&self) -> anyhow::Result<Option<Url>> {
+        let marker = Marker::read(self.existing().unwrap_or(&self.outside[0]))?;
+        Ok(marker.map(|marker| marker.peer_url))
+    }
+
+    fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+        self.outside.iter().chain([&self.in_data_dir])
+    }
+
+    /// Returns the marker that was written last.
+    pub(super) fn existing(&self) -> Option<&PathBuf> {
+        let found = self
+            .paths()
+            .filter_map(|path| Some((path.metadata().ok()?.modified().ok(), path)));
+        found.max().map(|(_, path)| path)
+    }
+
+    /// Returns the location to write to, or `None` if only the data directory is writable.
+    pub(super) fn writable(&self) -> Option<&PathBuf> {
+        self.outside.iter().find(|path| {
+            let outcome = access(directory_of(path), Access::WRITE_OK);
+            !matches!(outcome, Err(Errno::ROFS | Errno::ACCESS | Errno::PERM))
+        })
+    }
+
+    /// Checks that there is space for the marker, before a cluster is bootstrapped.
+    pub(super) fn probe(&self) -> anyhow::Result<()> {
+        // A missing directory is created together with the data directory.
+        let Some(path) = self.writable().filter(|path| directory_of(path).exists()) else {
+            return Ok(());
+        };
+        let probe = tempfile::tempfile_in(directory_of(path)).and_then(|mut file| file.write_all(b"\n"));
+        probe.with_context(|| {
+            format!(
+                "cannot create {}, which prevents an empty cluster after data loss (free space in its directory, \
+                 or pass --initial-cluster-state existing if the cluster already exists)",
+                path.display()
+            )
+        })
+    }
+
+    /// Records the marker that `current` returns. Calls take turns, so that two neither both create the file, nor
+    /// write the stages of a rotation out of order.
+    pub(super) fn update(&self, current: impl FnOnce() -> anyhow::Result<Marker>) -> anyhow::Result<()> {
+        static WRITING: Mutex<()> = Mutex::new(());
+        let _turn = WRITING.lock();
+        let marker = current()?;
+        let path = self.writable().unwrap_or(&self.in_data_dir);
+        if Marker::read(path).is_ok_and(|found| found.as_ref() == Some(&marker)) {
+            return Ok(());
+        }
+        Ok(quorate_tls::replace_private_file(path, &marker.to_text())?)
+    }
+}
+
+pub(super) fn directory_of(file: &Path) -> &Path {
+    let parent = file.parent().filter(|parent| *parent != Path::new(""));
+    parent.unwrap_or(Path::new("."))
+}
+
 impl Marker {
     /// Returns `None` only if the file does not exist. An unreadable marker must not permit an empty cluster.
-    pub(super) fn read(path: &Path) -> anyhow::Result<Option<Self>> {
+    fn read(path: &Path) -> anyhow::Result<Option<Self>> {
         let shown = path.display();
         let bytes = match fs::read(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) =>
+            {
+                return Ok(None);
+            }
             read => read.with_context(|| format!("cannot read {shown}"))?,
         };
         let marker = Self::parse(&String::from_utf8_lossy(&bytes)).with_context(|| {
             format!("{shown} is corrupt; delete it, and start the member once with --initial-cluster-state existing")
         })?;
         Ok(Some(marker))
-    }
-
-    pub(super) fn write(&self, path: &Path) -> anyhow::Result<()> {
-        Ok(quorate_tls::replace_private_file(path, &self.to_text())?)
     }
 
     fn parse(text: &str) -> Option<Self> {

@@ -3,23 +3,28 @@
 //! - A flag or variable overrides a default from the file. One that contradicts the file, or that would weaken the
 //!   cluster's security, is refused.
 //! - Deriving the settings writes nothing, because `quorate status` and `quorate recover` do it too. The checks and
-//!   files that belong to a real start are in [`running`].
+//!   files that belong to a real start are in [`validation`] and [`running`].
 
 mod addresses;
+mod listeners;
+mod local_route;
 mod marker;
 mod running;
 #[cfg(test)]
 mod tests;
+mod validation;
 
 pub(crate) use addresses::{is_loopback_host, local_name};
-pub(crate) use marker::{awaits_bootstrap, check_cluster_file, recorded_peer_url};
+pub(crate) use local_route::with_local_routes;
+pub(crate) use marker::{Markers, awaits_bootstrap};
 pub(super) use running::{Phase, follow, follow_server, open_process, record_join};
+pub(crate) use validation::check_contents;
 
-use super::{Options, values};
+use super::Options;
 use addresses::Hosts;
 use anyhow::{Context, bail, ensure};
+use listeners::Listeners;
 use quorate_ctl::cluster_file::{ClusterFile, Settings, client_port};
-use quorate_server::archive::ArchiveConfig;
 use quorate_server::{Scheme, Url};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -32,6 +37,15 @@ pub(super) struct Applied {
     pub(super) file: ClusterFile,
     /// The URL at which the other members reach this one.
     pub(super) peer_url: Url,
+    name: String,
+    data_dir: PathBuf,
+    listeners: Listeners,
+}
+
+impl Applied {
+    fn markers(&self) -> Markers {
+        Markers::new(&self.path, &self.name, &self.data_dir)
+    }
 }
 
 impl Options {
@@ -49,9 +63,9 @@ impl Options {
         refuse_conflicts(given)?;
         let file = ClusterFile::read(&path).context("--cluster-file")?;
         let shown = path.display();
-        check_shared_settings(&file.settings).with_context(|| format!("invalid cluster file {shown}"))?;
+        check_contents(&file).with_context(|| format!("invalid cluster file {shown}"))?;
 
-        let peer_url = self
+        let (peer_url, listeners) = self
             .apply_addresses(&path, &file, given)
             .with_context(|| shown.to_string())?;
         self.apply_compaction(&file.settings, given)?;
@@ -61,39 +75,55 @@ impl Options {
         // A recorded default would later count as a flag, and override the file.
         self.settings.retain(|flag| given.contains(flag));
         self.settings.set_name(&self.member.name);
-        self.applied = Some(Applied { path, file, peer_url });
+        self.applied = Some(Applied {
+            path,
+            file,
+            peer_url,
+            name: self.member.name.clone(),
+            data_dir: self.effective_data_dir(),
+            listeners,
+        });
         Ok(())
     }
 
-    /// Sets the member's name and URLs, and returns its peer URL.
+    /// Sets the member's name and URLs, and returns its peer URL and the addresses that were chosen for it.
     fn apply_addresses(
         &mut self,
         path: &Path,
         file: &ClusterFile,
         given: &BTreeSet<String>,
-    ) -> anyhow::Result<Url> {
+    ) -> anyhow::Result<(Url, Listeners)> {
         let hosts = Hosts::resolve(file.members());
         if !given.contains("name") {
             self.member.name = hosts.local_name()?;
         }
+        let markers = Markers::new(path, &self.member.name, &self.effective_data_dir());
         let member = &mut self.member;
-        let peer_url = peer_url(path, file, &member.name)?;
+        let peer_url = peer_url(&markers, file, &member.name)?;
         let client_url = https(peer_url.host(), client_port(peer_url.port()));
         if !given.contains("listen-peer-urls") {
             hosts.check_machine(&member.name)?;
         }
 
-        let addresses = hosts.listen_addresses(&member.name, peer_url.host());
-        let is_private = is_loopback_host(peer_url.host()) && addresses.iter().all(IpAddr::is_loopback);
-        for (flag, urls, port) in [
-            ("listen-peer-urls", &mut member.listen_peer_urls, peer_url.port()),
+        let mut listeners = hosts.listeners(&member.name, peer_url.host(), &file.settings.client_hosts);
+        let is_private =
+            is_loopback_host(peer_url.host()) && listeners.client.iter().all(IpAddr::is_loopback);
+        for (flag, urls, addresses, port) in [
+            (
+                "listen-peer-urls",
+                &mut member.listen_peer_urls,
+                &mut listeners.peer,
+                peer_url.port(),
+            ),
             (
                 "listen-client-urls",
                 &mut member.listen_client_urls,
+                &mut listeners.client,
                 client_url.port(),
             ),
         ] {
             if given.contains(flag) {
+                addresses.clear();
                 continue;
             }
             ensure!(
@@ -102,10 +132,7 @@ impl Options {
                  clients; set --{flag} or QUORATE_{} to the member's present URLs",
                 flag.to_ascii_uppercase().replace('-', "_")
             );
-            *urls = addresses
-                .iter()
-                .map(|address| https(&address.to_string(), port))
-                .collect();
+            *urls = listeners::to_urls(addresses, port);
         }
 
         let serves_listed_port = member
@@ -116,7 +143,7 @@ impl Options {
             member.advertise_client_urls = vec![client_url];
         }
         self.require_https()?;
-        Ok(peer_url)
+        Ok((peer_url, listeners))
     }
 
     /// With `--allow-plaintext`, an `https://` port serves both protocols, so a member may keep its `http://` flags.
@@ -177,19 +204,6 @@ impl Options {
     }
 }
 
-/// Checks the values that the file's parser treats as text.
-pub(crate) fn check_shared_settings(settings: &Settings) -> anyhow::Result<()> {
-    values::auto_compaction("periodic", retention(settings))?;
-    if let Some(url) = &settings.backup_url {
-        let location = ArchiveConfig::new(url).context("backup-url")?.url();
-        ensure!(
-            location.contains("://") || location.starts_with('/'),
-            "backup-url is a relative path, which depends on the working directory; use an absolute path"
-        );
-    }
-    Ok(())
-}
-
 fn retention(settings: &Settings) -> &str {
     settings
         .auto_compaction_retention
@@ -197,12 +211,14 @@ fn retention(settings: &Settings) -> &str {
         .unwrap_or(DEFAULT_RETENTION)
 }
 
-fn peer_url(path: &Path, file: &ClusterFile, name: &str) -> anyhow::Result<Url> {
+fn peer_url(markers: &Markers, file: &ClusterFile, name: &str) -> anyhow::Result<Url> {
     if let Some(member) = file.member(name) {
         return Ok(https(&member.host, member.peer_port));
     }
     // A member that is being removed must be able to restart, because its removal may need its vote.
-    recorded_peer_url(path, name)?.ok_or_else(|| addresses::unknown_name(file, name).into())
+    markers
+        .peer_url()?
+        .ok_or_else(|| addresses::unknown_name(file, name).into())
 }
 
 fn https(host: &str, port: u16) -> Url {

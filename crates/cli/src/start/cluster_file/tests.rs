@@ -47,9 +47,8 @@ impl Machine {
     }
 
     fn start(&self, flags: &str) -> anyhow::Result<ClusterState> {
-        let options = self.options(flags)?;
-        let applied = options.applied.clone().unwrap();
-        applied.check_start(&options.into_config()?)
+        let checked = self.options(flags)?.check()?;
+        checked.applied.unwrap().cluster_state(&checked.config)
     }
 
     /// Leaves the files of member "a" as they are after it has joined the cluster.
@@ -59,7 +58,7 @@ impl Machine {
         fs::create_dir_all(&data_dir).unwrap();
         options.settings.record(&data_dir);
         let applied = options.applied.unwrap();
-        assert_eq!(applied.poll("a", Phase::Joined), [""; 0]);
+        assert_eq!(applied.poll(Phase::Joined), [""; 0]);
         applied
     }
 
@@ -167,7 +166,13 @@ fn unsafe_files_are_refused() {
 #[test]
 fn only_a_member_that_has_joined_refuses_to_bootstrap() {
     let machine = Machine::new();
-    machine.join().poll("b", Phase::Starting);
+    machine.join();
+    machine
+        .options("--name b")
+        .unwrap()
+        .applied
+        .unwrap()
+        .poll(Phase::Starting);
     assert_eq!(machine.start("--name a").unwrap(), ClusterState::Existing);
     assert_eq!(machine.start("--name b").unwrap(), ClusterState::New);
 
@@ -191,12 +196,12 @@ fn foreign_and_outdated_files_are_refused_at_any_path() {
     let current = outdated.rotate().unwrap();
     machine.file.secret = current.clone();
     machine.save();
-    machine.join();
-    running::members_in(&machine.file.to_text(), &current).unwrap();
+    let applied = machine.join();
+    applied.reload(&machine.file.to_text(), &current).unwrap();
 
     for secret in [outdated, ClusterSecret::generate().unwrap()] {
         machine.file.secret = secret;
-        assert!(running::members_in(&machine.file.to_text(), &current).is_err());
+        assert!(applied.reload(&machine.file.to_text(), &current).is_err());
         for name in ["cluster.conf", "other.conf"] {
             machine.path.set_file_name(name);
             machine.save();
@@ -211,12 +216,12 @@ fn only_changes_that_need_a_restart_are_reported() {
     let applied = machine.join();
     let warnings_after = |from, to| {
         machine.edit(from, to);
-        applied.poll("a", Phase::Joined).concat()
+        applied.poll(Phase::Joined).concat()
     };
     assert_eq!(warnings_after(":2382", ":2392"), "");
     assert!(warnings_after(":2380", ":2390").ends_with("this member's address"));
     assert!(warnings_after("client-hosts =", "client-hosts = db").ends_with(": client-hosts"));
-    assert!(warnings_after("retention =", "retention = soon").contains("not be able to restart"));
+    assert_eq!(warnings_after("retention =", "retention = soon"), "");
 }
 
 #[test]
@@ -229,4 +234,45 @@ fn plaintext_beyond_loopback_requires_both_listen_flags() {
     machine.assert_refused(&format!("{base} {peer}"), "QUORATE_LISTEN_CLIENT_URLS");
     machine.assert_refused(&format!("{base} {client}"), "--listen-peer-urls");
     assert!(machine.options(&format!("{base} {peer} {client}")).is_ok());
+}
+
+#[test]
+fn reload_refuses_what_startup_refuses() {
+    let machine = Machine::new();
+    let applied = machine.join();
+    let assert_both_refuse = |expected| {
+        machine.assert_refused("--name a", expected);
+        let reloaded = applied.reload(&fs::read_to_string(&machine.path).unwrap(), &machine.file.secret);
+        assert!(reloaded.unwrap_err().to_string().contains(expected));
+    };
+    for (from, to, expected) in [
+        ("retention =", "retention = soon", "a duration"),
+        ("backup-url =", "backup-url = backups", "relative path"),
+        (
+            "[members]",
+            "[members]\nlog-level = localhost:9",
+            "set --log-level",
+        ),
+    ] {
+        machine.edit(from, to);
+        assert_both_refuse(expected);
+    }
+    machine.save();
+    fs::set_permissions(&machine.path, fs::Permissions::from_mode(0o644)).unwrap();
+    assert_both_refuse("mode 0644");
+}
+
+#[test]
+fn concurrent_writers_of_a_new_marker_all_succeed() {
+    let machine = Machine::new();
+    let applied = machine.options("--name a").unwrap().applied.unwrap();
+    let barrier = std::sync::Barrier::new(8);
+    std::thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| {
+                barrier.wait();
+                assert_eq!(applied.poll(Phase::Joined), [""; 0]);
+            });
+        }
+    });
 }

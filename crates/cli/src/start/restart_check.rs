@@ -1,0 +1,104 @@
+//! Reports that a running member could not restart, because one of its files has changed.
+//!
+//! It has no rules of its own: it repeats the steps of `quorate start` that come before a port or the data is opened.
+
+use super::Options;
+use anyhow::Context;
+use quorate_server::{Server, ServerProcess};
+use std::convert::Infallible;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+use tracing::dispatcher::{self, Dispatch};
+
+/// The reason why the member could not restart, if there is one.
+type Problem = Option<String>;
+
+/// Returns the files to watch.
+pub(super) fn files(options: &Options) -> Vec<PathBuf> {
+    // The member list is the cluster file, if there is one.
+    let files = [
+        &options.member.config_file,
+        &options.cluster.members_file,
+        &options.backup.backup_key_file,
+    ];
+    files.into_iter().flatten().cloned().collect()
+}
+
+/// Watches the files until the process exits. A disk that hangs blocks only this thread.
+pub(super) fn spawn(files: Vec<PathBuf>) -> anyhow::Result<watch::Receiver<Problem>> {
+    let (sender, receiver) = watch::channel(None);
+    // A pipe can be read only once.
+    if files.is_empty() || !files.iter().all(|file| file.is_file()) {
+        return Ok(receiver);
+    }
+    let thread = thread::Builder::new().name("restart-check".to_owned());
+    thread
+        .spawn(move || follow(&files, &sender))
+        .context("cannot start a thread")?;
+    Ok(receiver)
+}
+
+/// Keeps the health finding of `server` current.
+pub(super) async fn report(mut problems: watch::Receiver<Problem>, server: &Server) -> Infallible {
+    problems.mark_changed();
+    while problems.changed().await.is_ok() {
+        server.set_restart_problem(problems.borrow_and_update().as_deref());
+    }
+    std::future::pending().await
+}
+
+fn follow(files: &[PathBuf], reported: &watch::Sender<Problem>) {
+    let versions = || Vec::from_iter(files.iter().map(|file| version(file)));
+    let mut checked = None;
+    let mut checked_at = Instant::now();
+    loop {
+        let current = versions();
+        thread::sleep(POLL_INTERVAL);
+        if checked.as_ref() == Some(&current) && checked_at.elapsed() < REPEAT_INTERVAL {
+            continue;
+        }
+        // The real start has already logged the notes about the settings.
+        let outcome = dispatcher::with_default(&Dispatch::none(), rehearse);
+        // A file that is being copied is briefly incomplete.
+        if versions() != current {
+            continue;
+        }
+        checked = Some(current);
+        checked_at = Instant::now();
+
+        let problem = outcome
+            .err()
+            .map(|error| quorate_tls::without_secrets(&crate::describe(&error)).into_owned());
+        if problem == *reported.borrow() {
+            continue;
+        }
+        if let Some(problem) = &problem {
+            tracing::warn!("this member will not be able to restart: {problem}");
+        } else {
+            tracing::info!("this member is able to restart again");
+        }
+        reported.send_replace(problem);
+    }
+}
+
+fn rehearse() -> anyhow::Result<()> {
+    let options = crate::args::restart_options()?;
+    let members_file = options.cluster.members_file.clone();
+    let checked = options.check()?;
+    let members_file = members_file.filter(|_| checked.applied.is_none());
+    let process = ServerProcess::new(checked.config, checked.options, members_file)?;
+    Ok(process.check()?)
+}
+
+/// Changes when a file is written, replaced or deleted, or gets another mode or owner.
+fn version(file: &Path) -> Option<(u64, i64, i64)> {
+    let metadata = file.metadata().ok()?;
+    Some((metadata.ino(), metadata.ctime(), metadata.ctime_nsec()))
+}
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A start also depends on things that are not watched, such as the marker and the machine's addresses.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
