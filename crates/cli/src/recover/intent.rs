@@ -55,6 +55,7 @@ pub(super) fn keep_flags(id: &SourceId) -> String {
 
 fn slot_name(member: &str, slot: Slot) -> String {
     match slot {
+        Slot::Current if member == BACKUP => MEMBER_NAMED_BACKUP.to_owned(),
         Slot::Current => member.to_owned(),
         Slot::SetAside(_) => format!("{member}:{}", slot.path().display()),
     }
@@ -62,8 +63,12 @@ fn slot_name(member: &str, slot: Slot) -> String {
 
 /// A member's name takes precedence over a path, because data directories are often named after their members.
 fn source_named(name: &str, survey: &Survey, data_dir: &Path) -> anyhow::Result<SourceId> {
-    if survey.peers.contains_key(name) {
-        return Ok(SourceId::Member(name.to_owned(), Slot::Current));
+    if let Some(member) = survey
+        .peers
+        .keys()
+        .find(|member| slot_name(member, Slot::Current) == name)
+    {
+        return Ok(SourceId::Member(member.clone(), Slot::Current));
     }
     if name == BACKUP {
         return sole_lineage(survey);
@@ -109,3 +114,5 @@ fn sole_lineage(survey: &Survey) -> anyhow::Result<SourceId> {
 }
 
 const BACKUP: &str = "backup";
+/// `--keep backup` means the continuous backup in every cluster, so a member with that name needs a prefix.
+const MEMBER_NAMED_BACKUP: &str = "member:backup";
