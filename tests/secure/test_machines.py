@@ -5,8 +5,10 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
+from launcher import Node
 from operator_tools import run_command
 from secure_cluster import SecureCluster
 
@@ -93,3 +95,94 @@ def test_open_member_warns_only_beyond_loopback(machines: Machines, secure: Secu
     request = ["curl", "--silent", "--fail", "--json", "{}", f"{a.client_url}/dashboard/api/status"]
     dashboard = run_command([*a.wrapper, *request], secure.variables()).json
     assert ('"insecure"' in json.dumps(dashboard)) == bool(causes)
+
+
+def run_on(machine: list[str], script: str) -> None:
+    subprocess.run([*machine, "sh", "-ec", script], check=True)
+
+
+def start_alone(secure: SecureCluster, machine: list[str], *init: str) -> Node:
+    """Starts member "a" of a new cluster without address flags."""
+    a = secure.add("a")
+    secure.run("init", *init)
+    command = secure.command("start", "--cluster-file", secure.file, "--name", "a", "--data-dir", a.data)
+    a.spawn([*machine, *command], secure.variables())
+    secure.wait("the member to serve", lambda: "ready to serve" in a.log())
+    return a
+
+
+def put_through(secure: SecureCluster, machine: list[str], host: str) -> None:
+    secure.retry("ctl", "put", "key", "value", "--credentials", "admin", "--endpoints", f"https://{host}:2379", wrapper=machine)
+
+
+def listening_hosts(machine: list[str], port: int) -> set[str]:
+    lines = subprocess.check_output([*machine, "ss", "-Hltn", f"sport = {port}"], text=True).splitlines()
+    return {line.split()[3].rpartition(":")[0] for line in lines} - {"[::1]"}
+
+
+@pytest.mark.quick
+def test_member_serves_loopback_but_no_unlisted_address(machines: Machines, secure: SecureCluster) -> None:
+    start_alone(secure, machines["a"], "a=10.0.0.1")
+    for port in (2379, 2380):
+        assert listening_hosts(machines["a"], port) == {"10.0.0.1", "127.0.0.1"}
+    put_through(secure, machines["a"], "127.0.0.1")
+
+
+def test_floating_address_is_served_when_it_arrives(machines: Machines, secure: SecureCluster) -> None:
+    a = start_alone(secure, machines["a"], "a=10.0.0.1", "--client-host", "10.0.0.50")
+    assert "port 2379 is open on all interfaces" in a.log()
+    assert listening_hosts(machines["a"], 2380) == {"10.0.0.1", "127.0.0.1"}
+    run_on(machines["a"], "ip addr add 10.0.0.50/24 dev eth0")
+    put_through(secure, machines["operator"], "10.0.0.50")
+
+
+def test_member_starts_beside_another_server_on_loopback(machines: Machines, secure: SecureCluster) -> None:
+    other = secure.add("other")
+    other.spawn([*machines["a"], *secure.command("start", "--data-dir", other.data)], secure.variables())
+    secure.wait("the other server", lambda: "ready to serve" in other.log())
+    a = start_alone(secure, machines["a"], "a=10.0.0.1", "--client-host", "lb.test")
+    assert "listening only on https://10.0.0.1:2379" in a.log()
+    put_through(secure, machines["operator"], "10.0.0.1")
+    secure.retry("status", "--data-dir", a.data, wrapper=machines["a"])
+
+
+@pytest.mark.parametrize(
+    ("family", "address", "pattern"),
+    [("ipv4", "10.0.0.12/24", "10.0.0.1{}"), ("ipv6", "fd00::2/64 nodad", "[fd00::{}]")],
+    ids=["ipv4", "ipv6"],
+)
+def test_name_is_detected_with_nonlocal_bind(machines: Machines, secure: SecureCluster, family, address, pattern) -> None:
+    if not Path("/proc/sys/net", family).exists():
+        pytest.skip(f"needs {family}")
+    run_on(machines["b"], f"echo 1 > /proc/sys/net/{family}/ip_nonlocal_bind; ip addr add dev eth0 {address}")
+    secure.run("init", *(f"{name}={pattern.format(number)}" for number, name in enumerate("abc", 1)))
+    b = secure.add("b")
+    b.spawn([*machines["b"], *secure.command("start", "--cluster-file", secure.file, "--data-dir", b.data)], secure.variables())
+    secure.wait("the detected name", lambda: "name=b" in b.log())
+
+
+def test_member_follows_its_host_name_to_a_new_address(machines: Machines, secure: SecureCluster) -> None:
+    hosts = secure.home / "hosts"
+    hosts.write_text("10.0.0.1 a.test\n10.0.0.2 b.test\n10.0.0.3 c.test\n")
+    with_hosts = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', str(hosts)]
+    secure.run("init", "a=a.test", "b=b.test", "c=c.test")
+    nodes = secure.enlist("abc")
+    for node in nodes:
+        command = secure.command("start", "--cluster-file", secure.file, "--data-dir", node.data)
+        node.spawn([*machines[node.name], *with_hosts, *command], secure.variables())
+    operator = [*machines["operator"], *with_hosts]
+    for name in "abc":
+        put_through(secure, operator, f"{name}.test")
+
+    run_on(machines["a"], "ip addr del 10.0.0.1/24 dev eth0; ip addr add 10.0.0.11/24 dev eth0")
+    hosts.write_text(hosts.read_text().replace("10.0.0.1 ", "10.0.0.11 "))
+    nodes[1].kill()
+    put_through(secure, operator, "a.test")
+
+
+def test_credentials_are_issued_behind_nat(machines: Machines, secure: SecureCluster) -> None:
+    # The machine has no route to its advertised address.
+    start_alone(secure, machines["a"], "a=192.0.2.1")
+    secure.retry("credentials", "issue", "app", "--prefix", "/app/", wrapper=machines["a"])
+    assert "endpoints = https://192.0.2.1:2379\n" in (secure.home / "app" / "credentials.conf").read_text()
+    secure.retry("secret", "rotate", wrapper=machines["a"])
