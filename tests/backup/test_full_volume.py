@@ -48,6 +48,26 @@ def test_expiry_frees_space_for_full_backup(scenario: Scenario, mount_namespace:
     Restorer(cluster).check(Target.DIRECTORY, last, state)
 
 
+def test_completely_full_volume_is_reported_steadily(scenario: Scenario, mount_namespace: list[str]) -> None:
+    """Reads still succeed between the failed uploads, which must not look like a recovery."""
+    store = mount_small_volume(scenario, mount_namespace)
+    cluster = scenario.new_cluster(store)
+    (node,) = cluster.bootstrap("a")
+    filler = store.path.parent / "filler"
+    filler.write_bytes(bytes(shutil.disk_usage(store.path).free))
+    cluster.put("pending")
+
+    cluster.wait("the finding", lambda: "is full" in (cluster.finding(node, "backup_behind") or ""))
+    for _ in range(150):
+        assert "is full" in (cluster.finding(node, "backup_behind") or "no finding")
+        cluster.pause(0.1)
+    assert node.log().count("started writing the continuous backup") == 1
+
+    filler.unlink()
+    cluster.wait_for_backup()
+    cluster.wait_for_no_finding()
+
+
 def wait_until_only_new_write_is_retained(cluster: BackedCluster) -> int:
     """Writes a key, and returns its revision once it is in a full backup and all earlier revisions have expired."""
     revision = cluster.put("next")

@@ -67,6 +67,8 @@ pub struct Setup {
     pub auto_restore: bool,
     /// The IDs of the member, its cluster and its data directory.
     pub identity: Identity,
+    /// The member's [seat](crate::Placement::seat), if the system can identify it.
+    pub seat: Option<u64>,
     /// The type of the state machine, which is recorded in each full backup.
     pub kind: Option<String>,
     /// The member's data directory.
@@ -101,6 +103,7 @@ impl Archiver {
         let url_checksum = Tracker::url_checksum(&setup.url);
         // Progress saved for another URL would report writes as safe that this location has never received.
         let saved = Archived::read(disk).filter(|saved| saved.url_checksum == url_checksum);
+        let first_seen_end = saved.as_ref().and_then(|saved| saved.first_seen_end);
         let timeline = saved.map(Timeline::from).unwrap_or_default();
         // This file only grants permission to take over another cluster's backup, so ignoring a read error is safe.
         let predecessor = Predecessor::read(disk).ok().flatten();
@@ -111,8 +114,10 @@ impl Archiver {
             key: setup.archive.keys.ids().next(),
             auto_restore: setup.auto_restore,
         };
+        let mut tracker = Tracker::new(setup.url.clone(), settings, timeline, predecessor);
+        tracker.note_first_seen_end(first_seen_end);
         Self {
-            tracker: Mutex::new(Tracker::new(setup.url.clone(), settings, timeline, predecessor)),
+            tracker: Mutex::new(tracker),
             setup,
             log: storage.reader(),
             snapshots: storage.snapshots(),
@@ -150,7 +155,10 @@ impl Archiver {
     /// The highest safe index and the backup status, for this member's health report.
     pub fn report(&self) -> (Index, BackupReport) {
         let tracker = self.tracker.lock();
-        (tracker.timeline.safe(), tracker.report(self.now()))
+        (
+            tracker.timeline.safe(),
+            tracker.report(self.setup.seat, self.now()),
+        )
     }
 
     /// Called at each health tick with the cluster `time`, if known. Records a restore point, reads the peers' reports
@@ -322,6 +330,7 @@ mod tests {
             policy: Policy::with_retention(DAY),
             auto_restore: false,
             identity: IDENTITY,
+            seat: None,
             kind: None,
             disk,
             clock: Box::new(move || ClockReading {

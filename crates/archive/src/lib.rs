@@ -21,7 +21,7 @@
 //!   Otherwise a cluster and its clone could mix their histories.
 //! - A lineage is open until a successor closes it. A successor first waits for the previous writer's heartbeats to
 //!   stop, so a cluster restored for a test does not take over a running cluster's backup. It does not wait if the
-//!   lineage matches its own log, because it is then the owner.
+//!   lineage matches its own log, or if its members run in that writer's place.
 //! - A base counts only once its last object exists. That object is written after all parts were read back and the log
 //!   has reached the base, so a crash during an upload leaves nothing that a restore would use.
 //! - Expiry keeps the newest base from before the retention period and everything after it, so the whole period stays
@@ -37,6 +37,7 @@
 //! |---|---|
 //! | Running the backup on a member | `archiver`, `loops`, `policy` |
 //! | Uploading the log | `shipper`, `head`, `timeline` |
+//! | Taking over from another cluster | `shipper::succession`, `placement`, `takeover` |
 //! | Uploading full backups | `base_manager`, `read_back` |
 //! | Deleting old history | `agreement` (whether), `retention` (what), `expiry` (in which order) |
 //! | Determining which writes are safe | `check`, `verifier`, `tracker` |
@@ -68,6 +69,7 @@ mod keys;
 mod loops;
 mod names;
 mod objects;
+mod placement;
 mod policy;
 mod provenance;
 mod read_back;
@@ -89,8 +91,9 @@ pub use error::{ArchiveError, Damage};
 pub use keys::{Keys, KeysError};
 pub use loops::{BaseLoop, SaveLoop, ShipLoop};
 pub use objects::{Point, rfc3339};
+pub use placement::Placement;
 pub use policy::Policy;
 pub use replay::{Goal, Moment, Replayed, Workspace};
-pub use survey::{Loss, Span, Survey};
+pub use survey::{Catalog, Loss, Span, Survey};
 pub use takeover::Takeover;
 pub use tracker::BackupProblem;

@@ -36,6 +36,7 @@ use quorate_raft::{Entry, Index, Payload, SnapshotMeta};
 pub use self::point::{Point, rfc3339};
 pub(crate) use self::point::{distance, millis_of, time_at};
 use crate::names::Lineage;
+use crate::placement::Placement;
 
 /// The identity of the cluster that wrote a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,6 +79,8 @@ pub(crate) struct LogChunk {
     pub(crate) closes_earlier: bool,
     /// In the closing chunk of an automatic restore, the restored cluster. It may have acknowledged writes.
     pub(crate) restored_as: Option<ClusterId>,
+    /// The addresses of the writer's voters, and the seats of its members. Empty before release 0.2.3.
+    pub(crate) voters: Placement,
 }
 
 /// The checksums of the last entries up to some index. Comparing index and term is not enough for clones of a cluster:
@@ -202,6 +205,7 @@ impl LogChunk {
             start: self.reached(),
             points: Vec::new(),
             bytes_before: self.bytes_through(),
+            voters: self.voters.clone(),
             ..*self
         }
     }

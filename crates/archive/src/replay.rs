@@ -84,7 +84,7 @@ pub struct Replayed<M: Machine> {
     pub skips_writes: bool,
     /// The cluster whose backup location the restored cluster may take over.
     pub predecessor: Option<Predecessor>,
-    /// The highest revision recorded in the newest readable log chunk of any lineage. A restored server bumps its
+    /// The highest revision that any lineage may contain, including unreadable chunks. A restored server bumps its
     /// revision above this value.
     pub highest_revision: u64,
 }
@@ -128,7 +128,7 @@ impl Archive {
             );
 
             state.later_lineages = lineages.last().map_or(0, |last| last.0 - state.lineage);
-            state.highest_revision = Tip::highest_revision(&tips);
+            state.highest_revision = self.highest_revision(&tips)?;
             state.predecessor = predecessor_for(history.lineage, &tips);
             state.skips_writes = skips_newer_writes(goal, history.lineage, &tips);
             return Ok(state);

@@ -238,6 +238,7 @@ mod tests {
             highest_before: 0,
             closes_earlier: false,
             restored_as: None,
+            voters: crate::Placement::default(),
         };
         Tip {
             lineage: Lineage(lineage),

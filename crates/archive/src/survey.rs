@@ -16,6 +16,7 @@
 //! - An unusable object is part of the report, so that it does not hide what remains restorable. A failed request is
 //!   an error, because it says nothing about the object.
 
+mod catalog;
 mod inventory;
 mod sources;
 mod spans;
@@ -23,6 +24,7 @@ mod spans;
 use std::fmt;
 use std::time::SystemTime;
 
+pub use self::catalog::Catalog;
 use self::inventory::{BackupInventory, Inventory};
 use self::spans::add_spans;
 use crate::archive::{Archive, ProgressMeter, Watch};

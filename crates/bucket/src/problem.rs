@@ -65,7 +65,8 @@ pub(crate) fn of_folder(location: &Location, error: &io::Error) -> BucketError {
         ))
     } else if matches!(kind, StorageFull | QuotaExceeded) {
         permanent(format!(
-            "the disk containing {location} is full: free up space on that disk"
+            "the disk containing {location} is full: enlarge it or delete unrelated files, but do not \
+             delete backup files, because they depend on each other"
         ))
     } else {
         BucketError {

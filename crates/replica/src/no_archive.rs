@@ -2,11 +2,12 @@
 
 use std::convert::Infallible;
 use std::ops::ControlFlow;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_node::health::{BackupReport, Finding, Verdict};
-use quorate_node::managed::{Backup, BackupReader};
+use quorate_node::managed::{Backup, BackupReader, Wanted};
 use quorate_raft::{EntryId, Index, Status};
 use quorate_wal::Disk;
 use tokio::sync::watch;
@@ -36,15 +37,15 @@ impl ArchiveConfig {
         Ok(None)
     }
 
-    pub(crate) fn lookup(&self) -> Result<Arc<Lookup>, Infallible> {
+    pub(crate) fn lookup(&self, _: &Path) -> Result<Arc<Lookup>, Infallible> {
         match *self {}
     }
 
-    pub(crate) fn look(&self) -> Backup {
+    pub(crate) fn look(&self, _: &Wanted) -> Backup {
         match *self {}
     }
 
-    pub(crate) fn record_restore(&self, _: ClusterId, _: u64) -> Result<(), Infallible> {
+    pub(crate) fn record_restore(&self, _: ClusterId, _: u64, _: &Wanted) -> Result<(), Infallible> {
         match *self {}
     }
 

@@ -11,6 +11,8 @@
 //! - A lineage whose tip is unreadable is not open and belongs to no known cluster, so it is neither continued nor
 //!   expired. *Unreadable* means that the backward search found no readable chunk, not just that the last is corrupt.
 
+use std::cmp::Ordering;
+
 use quorate_node::storage::predecessor::Predecessor;
 
 use super::{Archive, LogListing};
@@ -70,6 +72,22 @@ impl Archive {
         newest_first
             .find_map(|lineage| self.tip(lineage).transpose())
             .transpose()
+    }
+
+    /// A revision that no write in the backup exceeds, even in an unreadable chunk. A restored cluster starts above it,
+    /// so that clients do not see a revision reused for different data. `tips` is sorted newest first.
+    pub(crate) fn highest_revision(&self, tips: &[Tip]) -> Result<u64, ArchiveError> {
+        let mut highest = Tip::highest_revision(tips);
+        // A readable tip covers all earlier lineages. For the later ones, only the names of the objects remain.
+        for tip in tips.iter().take_while(|tip| tip.object().is_none()) {
+            let (revision, first_chunk) = match self.bases(tip.lineage)?.last() {
+                Some(base) => (base.name.point.revision, base.name.log.object),
+                None => (highest, 0),
+            };
+            let chunks = (tip.last + 1).saturating_sub(first_chunk);
+            highest = highest.max(revision_after(revision, chunks));
+        }
+        Ok(highest)
     }
 
     /// Searches backwards for a readable chunk, so that one torn write does not hide who owns the lineage.
@@ -190,17 +208,50 @@ impl Tip {
         })
     }
 
-    /// The highest revision recorded in the readable tips. A restored cluster starts above it, so that clients do not
-    /// see a revision reused for different data.
+    /// The highest [`Self::revision_limit`].
     pub(crate) fn highest_revision(tips: &[Self]) -> u64 {
-        let chunks = tips.iter().filter_map(Self::object);
-        // `reached()` is this lineage's last restore point. `highest_before` is the highest revision of earlier
-        // lineages, which may have been deleted since.
-        let revisions = chunks.map(|chunk| chunk.highest_before.max(chunk.reached().revision));
-        revisions.max().unwrap_or(0)
+        tips.iter().map(Self::revision_limit).max().unwrap_or(0)
+    }
+
+    /// A revision that this lineage and the earlier ones have not exceeded, or zero if the tip is unreadable. A closing
+    /// chunk must record it, because that chunk hides any corrupt ones before it.
+    pub(crate) fn revision_limit(&self) -> u64 {
+        let Ok(NumberedChunk { number, chunk }) = &self.newest_readable else {
+            return 0;
+        };
+        // A chunk at its size limit can have entries after its last restore point.
+        let point = chunk.reached();
+        let undated_entries = chunk.last().0.saturating_sub(point.index.0);
+        let readable = point.revision.saturating_add(undated_entries);
+        // `highest_before` covers the earlier lineages, which may have been deleted since.
+        chunk
+            .highest_before
+            .max(revision_after(readable, self.last - number))
     }
 }
 
+impl TipIdentity {
+    /// Whether a writer has added or rewritten a chunk since `earlier`. Repairing or deleting a corrupt chunk also
+    /// changes the tip, but needs no running cluster.
+    pub(crate) fn shows_writer_since(self, earlier: Self) -> bool {
+        match (self.lineage, self.last).cmp(&(earlier.lineage, earlier.last)) {
+            Ordering::Greater => true,
+            Ordering::Equal => self
+                .checksum
+                .zip(earlier.checksum)
+                .is_some_and(|(now, before)| now != before),
+            Ordering::Less => false,
+        }
+    }
+}
+
+/// The highest revision that `unreadable_chunks` can have reached from `revision`.
+fn revision_after(revision: u64, unreadable_chunks: u64) -> u64 {
+    revision.saturating_add(unreadable_chunks.saturating_mul(REVISIONS_PER_CHUNK))
+}
+
+/// Several times the number of entries in a full chunk, which has 4 MiB of entries of at least 16 bytes.
+const REVISIONS_PER_CHUNK: u64 = 1_000_000;
 /// The number of chunks that are searched for a readable one. A crash tears at most the chunk being written, so a few
 /// are enough, and a log that is corrupt throughout is not downloaded on every attempt.
 const TIP_SEARCH_DEPTH: usize = 8;

@@ -39,7 +39,8 @@ impl SaveLoop {
         // Saved with the timeline, so that a restart with another backup URL discards this progress.
         let url_checksum = Tracker::url_checksum(&member.setup.url);
         let disk = member.setup.disk.as_ref();
-        let timeline = member.tracker.lock().timeline.save(url_checksum);
+        let mut timeline = member.tracker.lock().timeline.save(url_checksum);
+        timeline.first_seen_end = member.tracker.lock().first_seen_end();
         let predecessor = member.tracker.lock().predecessor;
 
         if let Some(predecessor) = predecessor {

@@ -14,13 +14,16 @@
 //! - Nothing is shipped until the cluster time is known and the entries of earlier terms are applied.
 //! - The tracker is unlocked during I/O, so a hanging bucket cannot block the health checks.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_node::codec::Incarnation;
 use quorate_node::health::TICK;
+use quorate_node::roster::address_of;
 use quorate_node::storage::KnownPeers;
+use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::{MemberKind, RoleKind, Status, Term};
 
 use super::{SHIP_EVERY, Schedule};
@@ -28,7 +31,8 @@ use crate::archive::Archive;
 use crate::archiver::{Archiver, Setup};
 use crate::error::ArchiveError;
 use crate::objects::Writer;
-use crate::shipper::{Shipment, Shipper, Source};
+use crate::placement::Placement;
+use crate::shipper::{Shipment, Shipper, Source, Succession};
 use crate::tracker::{Task, Tracker};
 
 /// The loop that uploads the log.
@@ -38,6 +42,8 @@ pub struct ShipLoop {
     term: Option<Term>,
     /// The next upload on a leader, or the next access check on a follower.
     schedule: Schedule,
+    /// The error of the last attempt to append a chunk, if that attempt failed.
+    append_error: Option<ArchiveError>,
 }
 
 impl ShipLoop {
@@ -47,6 +53,7 @@ impl ShipLoop {
             shipper: Shipper::new(member.setup.archive.clone(), member.setup.policy),
             term: None,
             schedule: Schedule::IMMEDIATE,
+            append_error: None,
         }
     }
 
@@ -104,14 +111,27 @@ impl ShipLoop {
 
         let last_shipped_point = tracker.head().map(|head| head.reached.index);
         let points = tracker.timeline.points(last_shipped_point, present);
-        let predecessor = tracker.predecessor;
+        let mut succession = Succession {
+            predecessor: tracker.predecessor,
+            ancestry: Ancestry::default(),
+            first_seen_end: tracker.first_seen_end(),
+            running: running_members(&tracker, status),
+        };
         let shared_directory = tracker.shared_directory;
         let had_backup = tracker.timeline.had_backup();
         drop(tracker);
 
+        if self.shipper.head().is_none() {
+            match Ancestry::read(member.setup.disk.as_ref()) {
+                Ok(ancestry) => succession.ancestry = ancestry,
+                // This attempt takes over nothing, but can still continue the cluster's own lineage.
+                Err(_) => succession = Succession::default(),
+            }
+        }
         let source = Source {
             writer: &writer_identity(&member.setup, status, shared_directory),
-            predecessor,
+            voters: &voters(status, &succession.running),
+            succession: &succession,
             log: &member.log,
             // Beyond the durable index, this member's disk may still hold entries other than the committed ones.
             stored: status.commit_index.min(status.durable_index),
@@ -130,13 +150,29 @@ impl ShipLoop {
             self.term = term;
             self.shipper.lead();
             self.schedule = Schedule::IMMEDIATE;
+            self.append_error = None;
             tracker.access_error = None;
         }
     }
 
     fn ship(&mut self, member: &Archiver, term: Term, source: &Source<'_>) -> Duration {
+        let had_head = self.shipper.head().is_some();
         let outcome = self.shipper.step(source);
         let head = self.shipper.head();
+        member
+            .tracker
+            .lock()
+            .note_first_seen_end(self.shipper.take_first_seen_end());
+
+        // Finding the head only reads, so it succeeds even on a full or read-only volume. That must not clear the
+        // error, unless the failed request turns out to have stored everything.
+        let is_complete = source
+            .points
+            .last()
+            .is_some_and(|present| self.shipper.is_idle(present.index, source.now));
+        if had_head || is_complete {
+            self.append_error = outcome.clone().err();
+        }
 
         let mut delay = TICK;
         match outcome {
@@ -148,7 +184,8 @@ impl ShipLoop {
             // The head must be found again, or nothing was eligible. The next tick tries again.
             Ok(Shipment::Partial | Shipment::Nothing) => {}
         }
-        member.record(term, Task::Ship(head), outcome.err());
+        let error = outcome.err().or_else(|| self.append_error.clone());
+        member.record(term, Task::Ship(head), error);
         delay
     }
 
@@ -175,6 +212,35 @@ fn follower_access_error(archive: &Archive) -> Option<ArchiveError> {
         Err(error) if error.is_lasting() => Some(error),
         // A transient error on a follower does not affect the backup.
         Ok(_) | Err(_) => None,
+    }
+}
+
+/// The members that have been heard from. One that is only configured may still be running in another cluster.
+fn running_members(tracker: &Tracker, status: &Status) -> Placement {
+    let nodes = tracker.seats.keys();
+    Placement {
+        addresses: nodes
+            .filter_map(|node| address_of(&status.configuration, *node))
+            .collect(),
+        seats: tracker.seats.values().flatten().copied().collect(),
+    }
+}
+
+/// The placement recorded in each chunk. It has no addresses unless every quorum needs a majority of them.
+fn voters(status: &Status, running: &Placement) -> Placement {
+    let members = &status.configuration;
+    let mut addresses = BTreeSet::from_iter(
+        members
+            .voters()
+            .iter()
+            .filter_map(|node| address_of(members, *node)),
+    );
+    if members.is_joint() || addresses.len() != members.voters().len() {
+        addresses.clear();
+    }
+    Placement {
+        addresses,
+        seats: running.seats.clone(),
     }
 }
 

@@ -25,6 +25,7 @@ use quorate_raft::{Entry, EntryId, Index, Term};
 
 use super::{BaseEnd, LogChunk, Point, Recent, Writer, millis_of, time_at};
 use crate::names::{Lineage, NUMBER_LIMIT};
+use crate::placement::Placement;
 
 impl LogChunk {
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -62,6 +63,8 @@ impl LogChunk {
             highest_before: self.highest_before,
             closes_earlier: self.closes_earlier,
             restored_as: self.restored_as.map(|cluster| cluster.0),
+            addresses: self.voters.addresses.iter().cloned().collect(),
+            seats: self.voters.seats.iter().copied().collect(),
         };
         wire.encode_to_vec()
     }
@@ -103,6 +106,10 @@ impl LogChunk {
             highest_before: wire.highest_before,
             closes_earlier,
             restored_as: wire.restored_as.map(ClusterId),
+            voters: Placement {
+                addresses: wire.addresses.into_iter().collect(),
+                seats: wire.seats.into_iter().collect(),
+            },
         })
     }
 }
@@ -208,6 +215,10 @@ struct WireLog {
     closes_earlier: bool,
     #[prost(fixed64, optional, tag = "14")]
     restored_as: Option<u64>,
+    #[prost(string, repeated, tag = "15")]
+    addresses: Vec<String>,
+    #[prost(fixed64, repeated, tag = "16")]
+    seats: Vec<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]

@@ -23,22 +23,24 @@
 //! See `docs/internals/design/backup.md`.
 
 mod ownership;
+mod succession;
 
 use std::time::{Duration, SystemTime};
 
-use quorate_node::storage::predecessor::Predecessor;
 use quorate_node::storage::{LogReader, StorageError};
 use quorate_raft::entry::weight_of;
 use quorate_raft::{Entry, Index};
 use quorate_wal::ReadError;
 
 use self::ownership::{Claim, Ownership};
+pub(crate) use self::succession::Succession;
 use crate::archive::{Archive, Base, Tip};
 use crate::bucket::Creation;
 use crate::error::ArchiveError;
 use crate::head::Head;
 use crate::names::Lineage;
 use crate::objects::{COMPARED_ENTRIES, LogChunk, Point, Recent, Writer};
+use crate::placement::Placement;
 use crate::policy::{MAX_HEARTBEAT_INTERVAL, Policy};
 
 /// The writer of a lineage's log.
@@ -57,8 +59,10 @@ pub(crate) struct Shipper {
 pub(crate) struct Source<'a> {
     /// The identity to record in each chunk.
     pub(crate) writer: &'a Writer,
-    /// The cluster from which this cluster was restored or recovered.
-    pub(crate) predecessor: Option<Predecessor>,
+    /// The placement to record in each chunk.
+    pub(crate) voters: &'a Placement,
+    /// The evidence for a takeover. It is used only by a step that starts without a head.
+    pub(crate) succession: &'a Succession,
     pub(crate) log: &'a LogReader,
     /// The highest index that is both committed and durable in `log`.
     pub(crate) stored: Index,
@@ -100,6 +104,11 @@ impl Shipper {
 
     pub(crate) fn head(&self) -> Option<Head> {
         self.head
+    }
+
+    /// Returns a new value for [`Succession::first_seen_end`], which the caller must store and pass to later steps.
+    pub(crate) fn take_first_seen_end(&mut self) -> Option<(u64, u64)> {
+        self.ownership.first_seen_end.take()
     }
 
     /// Discards the head, so that the next step reads the bucket first.
@@ -191,7 +200,7 @@ impl Shipper {
                 {
                     return Ok(None);
                 }
-                self.begin(next, Tip::highest_revision(&tips), source, goal)
+                self.begin(next, self.archive.highest_revision(&tips)?, source, goal)
             }
         }
     }
@@ -222,6 +231,7 @@ impl Shipper {
             .expect("only a lineage with a known writer is closed")
             .next();
         closing.closed_for = Some(successor);
+        closing.highest_before = tip.revision_limit();
         self.create(tip.lineage, tip.last + 1, &closing)
     }
 
@@ -250,6 +260,7 @@ impl Shipper {
             highest_before,
             closes_earlier: false,
             restored_as: None,
+            voters: source.voters.clone(),
         };
 
         self.archive.bucket.create_folder(&lineage.directory())?;
@@ -347,6 +358,7 @@ impl Shipper {
             highest_before: head.highest_before,
             closes_earlier: head.closes_earlier,
             restored_as: None,
+            voters: source.voters.clone(),
         }
     }
 

@@ -5,9 +5,9 @@
 //! it was written by this cluster or by a *clone*, which runs on copies of the same data directories. Each chunk
 //! records a *lease*: the time within which a running writer adds the next chunk, even if it is idle.
 //!
-//! The *predecessor* is the cluster from which this one was restored, or recovered after quorum loss. A decision is not
-//! a lock: the caller acts on it by creating a chunk under an unused name, and decides again if that name is taken. It
-//! retries refusals and waits with backoff, except while it flushes its log before it stops or steps down.
+//! A decision is not a lock: the caller acts on it by creating a chunk under an unused name, and decides again if that
+//! name is taken. It retries refusals and waits with backoff, except while it flushes its log before it stops or steps
+//! down.
 //!
 //! The first matching row applies, but no new lineage starts while the newest tip is unreadable:
 //!
@@ -17,7 +17,7 @@
 //! | The newest related lineage has entries that this member lacks | Refuse. If a clone took it over during this term, start a new one and leave it open. |
 //! | That lineage is closed | Start a new one. |
 //! | That lineage ends with entries that were compacted locally | Wait for its lease, close it and start a new one. |
-//! | This cluster's [`Predecessor`] has not written since the restore | Wait for its lease, close it and start a new one. |
+//! | This cluster [succeeds](super::succession) the writer | Wait for its lease unless it is fenced, close it and start a new one. |
 //! | Other lineages exist | Refuse. |
 //! | No lineage exists | Start the first. |
 //!
@@ -25,16 +25,15 @@
 //!
 //! - A lineage is continued only if its last entries are in the local log. Otherwise a restore could replay a mixture
 //!   of two histories.
-//! - A lineage that does not match the local log is closed only after a full lease without a new chunk. Otherwise a
-//!   cluster restored for a test would take over the production cluster's backup.
+//! - A lineage that does not match the local log is closed only after a full lease without a new chunk, or if its
+//!   writer is fenced. Otherwise a cluster restored for a test would take over the production cluster's backup.
 //! - No decision deletes anything. A writer that was merely unreachable finds its lineage closed and starts another.
 //!
 //! See `docs/internals/design/backup.md`.
 
 use std::time::Duration;
 
-use quorate_node::storage::predecessor::Predecessor;
-
+use super::succession::Original;
 use super::{Source, read_recent};
 use crate::archive::{Base, NumberedChunk, Tip, TipIdentity};
 use crate::error::ArchiveError;
@@ -53,6 +52,8 @@ pub(super) struct Ownership {
     /// The number of attempts that found entries this member lacks, since it last held a lineage. `None` if it has not
     /// held one in this term.
     refusals: Option<u32>,
+    /// The end of an inherited lineage that the caller has yet to record.
+    pub(super) first_seen_end: Option<(u64, u64)>,
 }
 
 /// Permission to write to the backup location.
@@ -96,6 +97,7 @@ impl Ownership {
             diverged: None,
             lease_timer: None,
             refusals: None,
+            first_seen_end: None,
         }
     }
 
@@ -215,11 +217,21 @@ impl Ownership {
                     return Ok(None);
                 }
             },
-            // Without this refusal, a cluster that lost its data would make its empty state the latest backup.
-            None => source
-                .predecessor
-                .and_then(|predecessor| predecessor_tip(predecessor, tips))
-                .ok_or(ArchiveError::OtherCluster(newest_chunk.writer.cluster.0))?,
+            None => {
+                // Without this refusal, a cluster that lost its data would make its empty state the latest backup.
+                let refusal = || ArchiveError::OtherCluster(newest_chunk.writer.cluster.0);
+                let tip = source.succession.inherited_tip(tips).ok_or_else(refusal)?;
+                match source.succession.original(source.writer.cluster, tip) {
+                    Original::Fenced => return Ok(Some(tip)),
+                    Original::Silent => {}
+                    Original::FirstSeen if !source.had_backup => {
+                        self.first_seen_end = Some((tip.lineage.0, tip.last));
+                    }
+                    // A cluster whose own lineage was removed from this location must not take over a second time.
+                    Original::FirstSeen | Original::Continued => return Err(refusal()),
+                }
+                tip
+            }
         };
 
         // A closed lineage has no writer to wait for. `object` is the newest readable chunk, which every open tip has.
@@ -288,42 +300,6 @@ fn is_end_intact(tip: &Tip, number: u64, chunk: &LogChunk, bases: &[Base]) -> bo
         .iter()
         .any(|base| base.name.lineage == tip.lineage && base.is_beyond(chunk.last(), number + 1));
     is_last_listed && !has_lost_chunks
-}
-
-/// Returns the newest lineage of the cluster from which this one was restored, if this cluster may take it over.
-fn predecessor_tip(predecessor: Predecessor, tips: &[Tip]) -> Option<&Tip> {
-    // Only the newest counts: an old lineage stays unchanged while its cluster writes to a newer one.
-    // The predecessor may itself have been restored, and lost before it started a lineage.
-    let is_of_predecessor = |chunk: &LogChunk| {
-        chunk.writer.cluster == predecessor.cluster || chunk.restored_as == Some(predecessor.cluster)
-    };
-    let tip = tips
-        .iter()
-        .find(|tip| tip.object().is_some_and(is_of_predecessor))?;
-
-    // An automatic restore closes the lineage in advance, and any successor can crash before it starts its own.
-    // Any other closed lineage already has a successor.
-    let newest = tips[0].lineage;
-    // `closed_for` is the lineage that the closing writer was about to start. Above `newest`, it has no log yet.
-    let is_takeover_interrupted = tip
-        .object()?
-        .closed_for
-        .is_some_and(|successor| newest < successor);
-    if !tip.is_open && !is_takeover_interrupted {
-        return None;
-    }
-
-    // `end` is the predecessor's lineage and last chunk number at the time of the restore. A recovery records no end,
-    // because an operator has declared the predecessor lost.
-    let Some((restored_lineage, restored_chunk)) = predecessor.end else {
-        return Some(tip);
-    };
-    // Any later chunk, except the closing one, shows that the predecessor was still running after the restore.
-    let closing_chunks = u64::from(is_takeover_interrupted);
-    // So does another lineage, whose chunk numbers start again at zero.
-    let is_unchanged =
-        tip.lineage.0 == restored_lineage && tip.last <= restored_chunk.saturating_add(closing_chunks);
-    is_unchanged.then_some(tip)
 }
 
 /// With retry backoff, this many attempts take about 15 seconds, by which time a deposed leader has stepped down. A

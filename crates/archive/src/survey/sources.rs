@@ -21,7 +21,7 @@ use super::spans::follow_log;
 use crate::archive::{Archive, Base, LogListing, Tip, bytes_of};
 use crate::error::{ArchiveError, Damage, or_damage, or_unreadable};
 use crate::names::{Lineage, NUMBER_LIMIT};
-use crate::objects::BaseEnd;
+use crate::objects::{BaseEnd, LogChunk};
 
 impl Archive {
     /// Describes the latest state of each open lineage and of the newest restorable one, newest first. An open lineage
@@ -32,7 +32,14 @@ impl Archive {
     #[doc(hidden)]
     pub fn sources(&self) -> Result<Vec<Source>, ArchiveError> {
         let lineages = self.lineages()?;
-        let tips = self.tips(&lineages)?;
+        self.sources_among(&lineages, &self.tips(&lineages)?)
+    }
+
+    pub(super) fn sources_among(
+        &self,
+        lineages: &[Lineage],
+        tips: &[Tip],
+    ) -> Result<Vec<Source>, ArchiveError> {
         let mut sources: Vec<Source> = Vec::new();
         for &lineage in lineages.iter().rev() {
             let tip = tips.iter().find(|tip| tip.lineage == lineage);
@@ -48,11 +55,14 @@ impl Archive {
             {
                 return Err(error.clone());
             }
-            let data = self.latest_state(lineage, tip)?.or_else(|| unrestorable(tip?));
+            let open_end = tip.and_then(Tip::object).filter(|_| is_open);
+            let data = self
+                .latest_state(lineage, tip)?
+                .or_else(|| open_end.map(unrestorable));
             let id = SourceId::Backup(Some(lineage.0));
             sources.extend(data.map(|data| Source { id, data }));
         }
-        if let Some(successor) = restored_successor(&tips) {
+        if let Some(successor) = restored_successor(tips) {
             let has_base = sources
                 .iter()
                 .any(|it| it.id == successor.id && it.data.is_restorable());
@@ -116,7 +126,11 @@ impl Archive {
     }
 
     /// Returns `None` if the lineage has no usable base.
-    fn latest_state(&self, lineage: Lineage, tip: Option<&Tip>) -> Result<Option<Data>, ArchiveError> {
+    pub(super) fn latest_state(
+        &self,
+        lineage: Lineage,
+        tip: Option<&Tip>,
+    ) -> Result<Option<Data>, ArchiveError> {
         let Some((base, end)) = self.newest_usable_base(lineage)? else {
             return Ok(None);
         };
@@ -192,13 +206,12 @@ impl Archive {
     }
 }
 
-/// Describes an open lineage without a base. A recovery must report its writes as lost, and not reuse its revisions.
-fn unrestorable(tip: &Tip) -> Option<Data> {
-    let chunk = tip.object().filter(|_| tip.is_open)?;
+/// Describes a lineage without a base. A recovery must report its writes as lost, and not reuse its revisions.
+pub(super) fn unrestorable(chunk: &LogChunk) -> Data {
     let mut data = Data::default();
     data.condition = Condition::Corrupt;
     data.revision = Some(chunk.reached().revision.max(chunk.highest_before));
-    Some(data)
+    data
 }
 
 /// Describes the cluster that has just taken over after an automatic restore, as it is known without a base. `tips` is

@@ -1,16 +1,18 @@
-//! Tests for the wait of a manually restored cluster before it closes its predecessor's lineage.
+//! Tests for the wait of a restored or recovered cluster before it closes its predecessor's lineage.
 
 use std::sync::Arc;
 
 use quorate_node::storage::Storage;
+use quorate_node::storage::ancestry::Attempt;
 use quorate_node::storage::predecessor::Predecessor;
+use quorate_raft::{EntryId, Index, Term};
 use quorate_wal::{Disk, MemDisk};
 
 use super::fixture::empty_storage;
 use super::*;
 use crate::Policy;
 use crate::objects::Writer;
-use crate::shipper::{Shipment, Shipper, Source};
+use crate::shipper::{Shipment, Shipper, Source, Succession};
 
 /// The number of the last chunk at the time of the restore. It records a lease of one hour.
 const LAST_CHUNK: u64 = 4;
@@ -46,7 +48,56 @@ fn new_term_restarts_the_wait() {
     leader.assert_waits_a_full_lease_from(HOUR);
 }
 
+#[test]
+fn only_members_in_place_of_a_quorum_skip_the_wait() {
+    let mut leader = RestoredLeader::waiting();
+    for elsewhere in [placement("xyz", 1), placement("ayz", 1), placement("abc", 2)] {
+        leader.succession.running = elsewhere;
+        leader.assert_waits(Duration::ZERO);
+    }
+    leader.succession.running = placement("ab", 1);
+    leader.step(Duration::ZERO).unwrap();
+    assert!(leader.has_closed_lineage());
+}
+
+#[test]
+fn unrelated_cluster_is_refused_even_in_place_of_the_writer() {
+    let mut leader = RestoredLeader::waiting();
+    leader.succession.predecessor = None;
+    leader.succession.running = placement("abc", 1);
+    leader.assert_never_takes_over();
+}
+
+#[test]
+fn recovered_cluster_takes_over_from_a_silent_original() {
+    RestoredLeader::recovered(30).assert_waits_a_full_lease_from(HOUR);
+}
+
+#[test]
+fn recovered_cluster_is_a_copy_once_the_original_writes_a_heartbeat() {
+    let mut leader = RestoredLeader::recovered(30);
+    leader.start_waiting(Duration::ZERO);
+    leader.put_heartbeat(LAST_CHUNK + 1);
+    leader.assert_never_takes_over();
+}
+
+#[test]
+fn recovered_cluster_is_a_copy_if_the_original_wrote_before_its_first_start() {
+    RestoredLeader::recovered(29).assert_never_takes_over();
+}
+
+#[test]
+fn lineage_that_was_closed_for_another_cluster_is_left_to_it() {
+    let mut leader = RestoredLeader::waiting();
+    let mut closing = leader.backup.chunk(LAST_CHUNK).next();
+    closing.closed_for = Some(Lineage(2));
+    closing.restored_as = Some(ClusterId(0xabc));
+    leader.backup.put_chunk(LAST_CHUNK + 1, &closing);
+    leader.assert_never_takes_over();
+}
+
 struct RestoredLeader {
+    succession: Succession,
     backup: TestBackup,
     storage: Storage,
     shipper: Shipper,
@@ -56,16 +107,47 @@ impl RestoredLeader {
     /// Returns a leader that started to wait at time zero.
     fn waiting() -> Self {
         let backup = TestBackup::load();
-        backup.put_chunk(LAST_CHUNK, &heartbeat_after(&backup.chunk(LAST_CHUNK - 1)));
+        put_placed_heartbeat(&backup);
         backup.allow_writes();
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        let predecessor = Some(Predecessor {
+            cluster: backup.chunk(LAST_CHUNK).writer.cluster,
+            end: Some((LINEAGE.0, LAST_CHUNK)),
+        });
         let mut leader = Self {
+            succession: Succession {
+                predecessor,
+                ..Succession::default()
+            },
             shipper: Shipper::new(backup.archive.clone(), Policy::with_retention(HOUR)),
             storage: empty_storage(&disk),
             backup,
         };
         leader.start_waiting(Duration::ZERO);
         leader
+    }
+
+    /// Returns the leader of a cluster whose recovery has seen the original's entries up to `accounted`.
+    fn recovered(accounted: u64) -> Self {
+        let mut leader = Self::waiting();
+        leader.shipper.lead();
+        let predecessor = leader.succession.predecessor.as_mut().unwrap();
+        predecessor.end = None;
+        let ancestry = &mut leader.succession.ancestry;
+        ancestry.recovery = Some(Attempt { number: 1, nonce: 1 });
+        ancestry
+            .ancestors
+            .insert(predecessor.cluster, EntryId::new(Index(accounted), Term(1)));
+        leader
+    }
+
+    fn assert_never_takes_over(&mut self) {
+        for hours in 1..5 {
+            assert!(matches!(
+                self.step(HOUR * hours),
+                Err(ArchiveError::OtherCluster(_))
+            ));
+        }
     }
 
     /// The timer starts at the second attempt that sees a chunk.
@@ -96,15 +178,16 @@ impl RestoredLeader {
 
     fn step(&mut self, now: Duration) -> Result<Shipment, ArchiveError> {
         let last = self.backup.chunk(LAST_CHUNK);
+        if let Some(end) = self.shipper.take_first_seen_end() {
+            self.succession.first_seen_end = Some(end);
+        }
         self.shipper.step(&Source {
             writer: &Writer {
                 cluster: ClusterId(last.writer.cluster.0 + 1),
                 ..last.writer.clone()
             },
-            predecessor: Some(Predecessor {
-                cluster: last.writer.cluster,
-                end: Some((LINEAGE.0, LAST_CHUNK)),
-            }),
+            voters: &Placement::default(),
+            succession: &self.succession,
             log: &self.storage.reader(),
             stored: last.start.index,
             points: &[last.start],

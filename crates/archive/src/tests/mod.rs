@@ -1,5 +1,6 @@
 //! Checks that restores and surveys agree about a backup with corrupt, foreign or replaced objects.
 
+mod catalog;
 pub(crate) mod fixture;
 mod golden;
 mod lease_wait;
@@ -12,7 +13,7 @@ use quorate_node::codec::frame::ClusterId;
 use self::fixture::{LINEAGE, TestBackup};
 use crate::names::{BaseName, Lineage, Piece};
 use crate::objects::LogChunk;
-use crate::{ArchiveError, Moment, Survey};
+use crate::{ArchiveError, Moment, Placement, Survey};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -207,6 +208,32 @@ fn closing_chunk_after(previous: &LogChunk) -> LogChunk {
         closed_for: Some(Lineage(2)),
         ..previous.next()
     }
+}
+
+#[test]
+fn highest_revision_covers_unreadable_chunks() {
+    let backup = TestBackup::load();
+    let highest = || backup.replay(Moment::Revision(8)).unwrap().highest_revision;
+    assert_eq!(highest(), 30);
+    for number in (0..=3).rev() {
+        backup.truncate_chunk(number);
+        assert!(highest() >= 30, "chunks from {number} on are corrupt");
+    }
+}
+
+/// Each letter stands for an address.
+fn placement(addresses: &str, seat: u64) -> Placement {
+    Placement {
+        addresses: addresses.chars().map(String::from).collect(),
+        seats: [seat].into(),
+    }
+}
+
+/// Appends chunk 4, whose writer has the voters "a", "b" and "c", and seat 1.
+fn put_placed_heartbeat(backup: &TestBackup) {
+    let mut heartbeat = heartbeat_after(&backup.chunk(3));
+    heartbeat.voters = placement("abc", 1);
+    backup.put_chunk(4, &heartbeat);
 }
 
 fn heartbeat_after(previous: &LogChunk) -> LogChunk {

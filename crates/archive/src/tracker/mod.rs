@@ -17,6 +17,7 @@
 
 mod warnings;
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use quorate_node::codec::Incarnation;
@@ -40,6 +41,10 @@ pub(crate) struct Tracker {
     pub(crate) timeline: Timeline,
     /// The cluster from which this one was restored or recovered, and whose backup location it may take over.
     pub(crate) predecessor: Option<Predecessor>,
+    /// See [`Succession::first_seen_end`](crate::shipper::Succession::first_seen_end).
+    first_seen_end: Option<(u64, u64)>,
+    /// The members that have sent this process a health report, with their seats if known.
+    pub(crate) seats: BTreeMap<NodeId, Option<u64>>,
     /// The data directory ID that every leader lists in its log chunks, even after that member has left. It always
     /// originates from a head, so it cannot make this cluster related to another one.
     pub(crate) shared_directory: Option<Incarnation>,
@@ -99,6 +104,8 @@ impl Tracker {
         Self {
             timeline,
             predecessor,
+            first_seen_end: None,
+            seats: BTreeMap::new(),
             shared_directory: None,
             access_error: None,
             problem: None,
@@ -114,6 +121,16 @@ impl Tracker {
     /// Identifies a backup location in health reports and on disk. It must not change between releases.
     pub(crate) fn url_checksum(url: &str) -> u32 {
         crc32c::crc32c(url.trim_end_matches('/').as_bytes())
+    }
+
+    /// Where the previous writer's lineage ended when this cluster first saw it. It is dropped after the takeover.
+    pub(crate) fn first_seen_end(&self) -> Option<(u64, u64)> {
+        self.first_seen_end.filter(|_| !self.timeline.had_backup())
+    }
+
+    /// Keeps the earliest observation, because a later one would hide the chunks that were written in between.
+    pub(crate) fn note_first_seen_end(&mut self, end: Option<(u64, u64)>) {
+        self.first_seen_end = self.first_seen_end.into_iter().chain(end).min();
     }
 
     /// Sets the term in which this member leads, or `None` if it does not lead.
@@ -209,7 +226,7 @@ impl Tracker {
     }
 
     /// The backup section of the health report that this member sends to its peers.
-    pub(crate) fn report(&self, now: SystemTime) -> BackupReport {
+    pub(crate) fn report(&self, seat: Option<u64>, now: SystemTime) -> BackupReport {
         BackupReport {
             url_checksum: Some(Self::url_checksum(&self.url)),
             lag: self.timeline.lag(now),
@@ -221,6 +238,8 @@ impl Tracker {
             verified_digest: self.verified.map(|verified| verified.digest),
             had_backup: self.timeline.had_backup(),
             shared_directory: self.shared_directory,
+            first_seen_end: self.first_seen_end(),
+            seat,
         }
     }
 
@@ -244,7 +263,12 @@ impl Tracker {
     fn merge_reports(&mut self, verdict: &Verdict, leader: Option<NodeId>, now: SystemTime) -> Duration {
         let own_url = Self::url_checksum(&self.url);
         let mut lag = Duration::ZERO;
+        self.seats.retain(|node, _| verdict.members.contains_key(node));
         for (node, member) in &verdict.members {
+            if member.has_report {
+                self.seats.insert(*node, member.backup.seat);
+            }
+
             // Progress at another location does not apply to this one. Release 0.2.0 reports no URL, and is trusted.
             let has_other_url = member.backup.url_checksum.is_some_and(|url| url != own_url);
             // `verdict.node` is this member. Its own earlier report could raise a safe index that it has just lowered.
@@ -255,6 +279,7 @@ impl Tracker {
             // A member that joined after the restore needs the predecessor if it becomes leader before the takeover.
             // A known value is kept, so that a peer which reports none cannot erase it.
             self.predecessor = self.predecessor.or(member.backup.predecessor);
+            self.note_first_seen_end(member.backup.first_seen_end);
 
             // The leader reports a safe index of zero while the backup volume is unmounted. A member that joins then
             // would otherwise mistake the empty mount point for a new location, and write to its own disk.

@@ -211,12 +211,20 @@ pub(super) fn losses(plan: &Plan, survey: &Survey, target: Option<&str>) -> Vec<
         return lines;
     };
     if plan.intent.is_point_in_time() {
-        return vec![format!(
+        let discarded = format!(
             "ALL writes after {} are discarded, including changes to leases and users. The cluster has reached \
              revision {}.",
             target.unwrap_or("the target"),
             rebuild.highest_revision
-        )];
+        );
+        // Another history can also have writes from before the target.
+        let others = plan
+            .losses
+            .iter()
+            .filter(|lost| matches!(lost, Loss::OtherHistory(_) | Loss::Unknown(_)));
+        return std::iter::once(discarded)
+            .chain(others.map(|lost| loss(lost, survey)))
+            .collect();
     }
 
     if !seeks_newest(plan) {
@@ -295,6 +303,13 @@ pub(super) fn warnings(plan: &Plan, survey: &Survey, settings: &Settings) -> Vec
                 .to_owned(),
         );
     }
+    if may_be_drill(plan) {
+        lines.push(
+            "If the members are configured with this backup location, and the original cluster is not writing to it, \
+             the new cluster takes it over. For a drill, give them their own location and use --source."
+                .to_owned(),
+        );
+    }
     let unreachable = unreachable_members(survey);
     if plan.rebuild().is_some() && !unreachable.is_empty() {
         lines.push(format!(
@@ -322,6 +337,17 @@ pub(super) fn warnings(plan: &Plan, survey: &Survey, settings: &Settings) -> Vec
         }
     }
     lines
+}
+
+/// True if nothing shows that the restored backup is the members' own, or that they have another one.
+fn may_be_drill(plan: &Plan) -> bool {
+    let Some(Rebuild {
+        source, predecessor, ..
+    }) = plan.rebuild()
+    else {
+        return false;
+    };
+    matches!(source.id, SourceId::Backup(_)) && predecessor.is_none()
 }
 
 fn serving_bytes(survey: &Survey) -> u64 {
@@ -384,6 +410,9 @@ pub(super) fn source(source: &Source) -> String {
 pub(super) fn label(id: &SourceId) -> String {
     if matches!(id, SourceId::Path(name) if name == STDIN) {
         return "the snapshot on standard input".to_owned();
+    }
+    if *id == SourceId::Backup(None) {
+        return "the members' own continuous backup".to_owned();
     }
     id.to_string()
 }

@@ -72,7 +72,8 @@ pub(super) fn outcome(outcome: &Outcome, before: &Survey, data_dir: &Path) -> St
         .iter()
         .any(|source| matches!(source.id, SourceId::Backup(_)));
     if has_backup && outcome.plan.rebuild().is_some() {
-        text += "\nThe continuous backup resumes after about a minute; check it with `quorate status`.";
+        text += "\nThe continuous backup resumes within a minute, unless another cluster still writes to its \
+                 location; check it with `quorate status`.";
     }
 
     let locations = old_data(outcome, before).into_iter().map(|(name, path)| {

@@ -4,8 +4,10 @@ use super::{Options, revisions};
 use crate::local_member::LocalMember;
 use crate::privileges::read_as_operator;
 use anyhow::{Context, bail, ensure};
-use quorate::archive::{ArchiveConfig, ArchiveError};
-use quorate::recovery::{self, Activity, Data, LogSummary, Source, SourceId, Survey, Unreachable, inspect};
+use quorate::archive::{ArchiveConfig, ArchiveError, Catalog};
+use quorate::recovery::{
+    self, Activity, Condition, Data, LogSummary, Source, SourceId, Survey, Unreachable, inspect,
+};
 use quorate::storage::{Disk, OfflineDirectory, OfflineError, OsDisk};
 use quorate_ctl::output;
 use quorate_server::{Backup, HashCheck};
@@ -23,8 +25,13 @@ pub(super) struct Sources {
     pub(super) client: recovery::LocalMember,
     pub(super) backup: Option<BackupLocation>,
     backup_timeout: Duration,
+    requested_lineage: Option<u64>,
+    /// The latest state in the member's own backup location, if `--source` names another one.
+    replaced_backup: Option<Source>,
+    /// True if the last survey has reached all members, and none of them belongs to a cluster in the backup.
+    is_written_elsewhere: bool,
     /// The backup's lineages or the reason why it is unreachable, once it has been examined.
-    lineages: Option<Result<Vec<Source>, String>>,
+    lineages: Option<Result<Catalog, String>>,
     /// The time at which the backup was last examined.
     examined_at: Instant,
     /// The wait before it is examined again.
@@ -69,12 +76,24 @@ impl Sources {
             client: member.recovery_client(),
             backup: select_backup(member, options, &locations)?,
             backup_timeout: options.backup_timeout,
+            requested_lineage: options.lineage,
+            replaced_backup: None,
+            is_written_elsewhere: false,
             lineages: None,
             examined_at: Instant::now(),
             backup_pause: Duration::ZERO,
             abandoned: options.abandon.iter().cloned().collect(),
             paths: BTreeMap::new(),
         };
+        if sources
+            .backup
+            .as_ref()
+            .is_some_and(|backup| backup.is_from_command_line)
+            && let Some(own) = own_backup(member, options)
+        {
+            sources.replaced_backup =
+                block_in_place(|| describe_replaced_backup(&own, options.backup_timeout));
+        }
         for name in paths {
             sources.add_path(name)?;
         }
@@ -98,7 +117,10 @@ impl Sources {
 
     /// Makes the next survey examine the backup again, unless that would only repeat a timeout.
     pub(super) fn refresh_backup(&mut self) {
-        self.lineages.take_if(|lineages| lineages.is_ok());
+        // In a drill, the original cluster keeps extending its backup, so no plan would ever stay valid.
+        if !self.is_written_elsewhere {
+            self.lineages.take_if(|lineages| lineages.is_ok());
+        }
     }
 
     /// Like [`Self::refresh_backup`], but first gives a running cluster the time to extend the backup.
@@ -124,7 +146,11 @@ impl Sources {
         let (mut survey, lineages) = tokio::try_join!(self.survey_members(), self.survey_backup())?;
         survey.abandoned.clone_from(&self.abandoned);
         match self.lineages.insert(lineages).clone() {
-            Ok(lineages) => survey.external = lineages,
+            Ok(catalog) => {
+                survey.external = catalog.sources_for(&survey);
+                self.is_written_elsewhere = is_written_elsewhere(&survey);
+                survey.external.extend(self.replaced_backup.clone());
+            }
             Err(reason) => survey.unreachable.push(Unreachable {
                 id: SourceId::Backup(None),
                 reason,
@@ -151,17 +177,18 @@ impl Sources {
         }
     }
 
-    async fn survey_backup(&self) -> anyhow::Result<Result<Vec<Source>, String>> {
+    async fn survey_backup(&self) -> anyhow::Result<Result<Catalog, String>> {
         if let Some(lineages) = &self.lineages {
             return Ok(lineages.clone());
         }
         let Some(backup) = self.backup.clone() else {
-            return Ok(Ok(Vec::new()));
+            return Ok(Ok(Catalog::default()));
         };
         tokio::time::sleep(self.backup_pause).await;
         let url = backup.config.url();
         let timeout = self.backup_timeout;
-        match spawn_blocking(move || backup.read(|config| config.sources(timeout))).await? {
+        let requested = self.requested_lineage;
+        match spawn_blocking(move || backup.read(|config| config.catalog(requested, timeout))).await? {
             // A volume that is not mounted looks like this too.
             Ok(lineages) if lineages.is_empty() => {
                 Ok(Err(format!("{url} contains no backup, or is not mounted")))
@@ -189,6 +216,43 @@ fn has_leader_without_quorum(survey: &Survey) -> bool {
         .any(|(_, members)| !members.has_quorum(is_serving))
 }
 
+fn is_written_elsewhere(survey: &Survey) -> bool {
+    let is_writer = |cluster| {
+        survey
+            .external
+            .iter()
+            .any(|lineage| lineage.data.cluster() == Some(cluster))
+    };
+    let mut clusters = survey.reports.values().filter_map(|report| report.cluster());
+    super::show::unreachable_members(survey).is_empty() && !clusters.any(is_writer)
+}
+
+fn own_backup(member: &LocalMember, options: &Options) -> Option<ArchiveConfig> {
+    let uses_running_cluster = options.replace.is_some() || options.switchover.is_some();
+    member
+        .options
+        .backup
+        .clone()
+        .filter(|_| !options.ignore_backup && !uses_running_cluster)
+}
+
+/// The new cluster continues this backup, so the plan must account for its writes and revisions. It is no candidate.
+fn describe_replaced_backup(own: &ArchiveConfig, timeout: Duration) -> Option<Source> {
+    let lineages = own.sources(timeout).inspect_err(|error| {
+        output::print_error(&format!(
+            "warning: the member's own backup location {} was not examined: {error}",
+            own.url()
+        ));
+    });
+    let mut states = lineages.ok()?.into_iter().map(|lineage| lineage.data);
+    let mut data = states.find(Data::is_restorable)?;
+    data.condition = Condition::Retired;
+    Some(Source {
+        id: SourceId::Backup(None),
+        data,
+    })
+}
+
 fn select_backup(
     member: &LocalMember,
     options: &Options,
@@ -198,21 +262,10 @@ fn select_backup(
         locations.len() <= 1,
         "only one --source can be a continuous backup location"
     );
-    let uses_running_cluster = options.replace.is_some() || options.switchover.is_some();
-    let own = member
-        .options
-        .backup
-        .clone()
-        .filter(|_| !options.ignore_backup && !uses_running_cluster);
+    let own = own_backup(member, options);
     let named = locations.first().map(|url| ArchiveConfig::new(url)).transpose()?;
     let (mut config, is_from_command_line) = match (own, named) {
-        (Some(own), Some(named)) if own.url() != named.url() => {
-            output::print_error(&format!(
-                "warning: --source replaces the member's backup location {}, which is not examined",
-                own.url()
-            ));
-            (named, true)
-        }
+        (Some(own), Some(named)) if own.url() != named.url() => (named, true),
         (Some(own), _) => (own, false),
         (None, Some(named)) => (named, true),
         (None, None) => return Ok(None),

@@ -81,6 +81,11 @@ pub struct BackupReport {
     pub had_backup: bool,
     /// The data directory ID that every leader lists in its log chunks, even after that member has left.
     pub shared_directory: Option<Incarnation>,
+    /// The previous writer's lineage and last chunk number when this cluster first saw them. Releases before 0.2.3
+    /// report neither this field nor the following one.
+    pub first_seen_end: Option<(u64, u64)>,
+    /// Identifies the machine, network namespace and data directory path in which the member runs.
+    pub seat: Option<u64>,
 }
 
 /// What a member hears of another.
@@ -129,6 +134,11 @@ impl Report {
             backup_verified_objects: self.backup.verified_objects,
             backup_verified_digest: self.backup.verified_digest,
             had_backup: self.backup.had_backup,
+            backup_first_seen_end: self
+                .backup
+                .first_seen_end
+                .map_or(Vec::new(), |end| vec![end.0, end.1]),
+            backup_seat: self.backup.seat,
             backup_shared_directory: self.backup.shared_directory.map(|id| id.0.to_le_bytes().to_vec()),
             predecessor: self.backup.predecessor.map_or(Vec::new(), |it| {
                 let end = it.end.into_iter().flat_map(<[u64; 2]>::from);
@@ -201,6 +211,8 @@ impl Report {
                     .as_deref()
                     .and_then(decode_incarnation),
                 lag: Duration::from_micros(wire.backup_lag),
+                first_seen_end: wire.backup_first_seen_end.first_chunk().map(|&[a, b]| (a, b)),
+                seat: wire.backup_seat,
                 predecessor: wire.predecessor.split_first().map(|(cluster, end)| Predecessor {
                     cluster: ClusterId(*cluster),
                     end: end.first_chunk().map(|[lineage, last]| (*lineage, *last)),
@@ -277,6 +289,10 @@ struct WireReport {
     /// 16 bytes, in little-endian order.
     #[prost(bytes = "vec", optional, tag = "32")]
     backup_shared_directory: Option<Vec<u8>>,
+    #[prost(uint64, repeated, tag = "40")]
+    backup_first_seen_end: Vec<u64>,
+    #[prost(fixed64, optional, tag = "41")]
+    backup_seat: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

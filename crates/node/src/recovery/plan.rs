@@ -66,7 +66,8 @@ pub struct Rebuild {
     pub ancestry: Ancestry,
     /// The highest revision in any source. The new cluster starts far above it, so that no revision is reused.
     pub highest_revision: u64,
-    /// The cluster whose continuous backup the new one takes over.
+    /// The cluster whose continuous backup the new one may take over, once that cluster is known to have stopped.
+    /// `None` keeps what a restore from the backup has recorded.
     pub predecessor: Option<ClusterId>,
     /// The site that is active afterward.
     pub site: Site,

@@ -7,6 +7,9 @@
 //! point 95 41 1800000002250 1800000002250      (any number)
 //! crc32c 1a2b3c4d                              (of all lines above)
 //! ```
+//!
+//! Format 2 has the additional line `seen LINEAGE CHUNK` before `backup`. It is written only if that line is needed,
+//! because releases before 0.2.3 ignore such a file.
 
 use quorate_wal::Disk;
 
@@ -30,6 +33,9 @@ pub struct Archived {
     pub current: u64,
     /// The later states, each with its index, its revision, its time, and about the earliest time of its writes.
     pub points: Vec<[u64; 4]>,
+    /// The previous writer's lineage and last chunk number when this cluster first saw them. If the backup has grown
+    /// since, this cluster is a copy and must not take it over.
+    pub first_seen_end: Option<(u64, u64)>,
 }
 
 impl Archived {
@@ -37,7 +43,10 @@ impl Archived {
     #[must_use]
     pub fn read(disk: &dyn Disk) -> Option<Self> {
         let text = whole_file::read(disk, FILE, MAX_BYTES).ok()??;
-        let lines = whole_file::unsealed(&text, TITLE, 1).ok()?;
+        let (first_seen_end, lines) = match whole_file::unsealed(&text, TITLE, 2) {
+            Ok(lines) => (Some(numbers::<2>(lines.first()?)?.into()), lines[1..].to_vec()),
+            Err(_) => (None, whole_file::unsealed(&text, TITLE, 1).ok()?),
+        };
         let [url_checksum, safe, began, current] = numbers(lines.first()?)?;
         let points = lines[1..]
             .iter()
@@ -49,6 +58,7 @@ impl Archived {
             began,
             current,
             points,
+            first_seen_end,
         })
     }
 
@@ -57,8 +67,12 @@ impl Archived {
     /// # Errors
     /// If the disk fails.
     pub fn write(&self, disk: &dyn Disk) -> Result<(), StorageError> {
+        let head = match self.first_seen_end {
+            Some((lineage, last)) => format!("format 2\nseen {lineage} {last}"),
+            None => "format 1".to_owned(),
+        };
         let mut text = format!(
-            "{TITLE}\nformat 1\nbackup {} {} {} {}\n",
+            "{TITLE}\n{head}\nbackup {} {} {} {}\n",
             self.url_checksum, self.safe, self.began, self.current
         );
         let line =
@@ -85,6 +99,20 @@ mod tests {
         "quorate archived\nformat 1\nbackup 7 90 1800 1803\npoint 95 41 1802 1\ncrc32c b00c819c\n";
 
     #[test]
+    fn first_seen_end_is_stored_in_format_2() {
+        let disk = quorate_wal::MemDisk::new();
+        let archived = Archived {
+            points: vec![[95, 41, 1802, 1]],
+            first_seen_end: Some((2, 1042)),
+            ..Archived::default()
+        };
+        archived.write(&disk).unwrap();
+        let text = whole_file::read(&disk, FILE, 999).unwrap().unwrap();
+        assert_eq!(text, include_bytes!("../../tests/golden/archived-v2.txt"));
+        assert_eq!(Archived::read(&disk), Some(archived));
+    }
+
+    #[test]
     fn the_file_has_the_text_of_its_first_version_and_no_cut_one_counts() {
         let disk = quorate_wal::MemDisk::new();
         let points = vec![[95, 41, 1802, 1]];
@@ -94,6 +122,7 @@ mod tests {
             began: 1800,
             current: 1803,
             points,
+            first_seen_end: None,
         };
         archived.write(&disk).unwrap();
         assert_eq!(

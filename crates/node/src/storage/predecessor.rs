@@ -23,8 +23,8 @@ pub struct Predecessor {
     /// Its id.
     pub cluster: ClusterId,
     /// The numbers of the newest lineage and of that one's last object at the time of the restore. If the backup has
-    /// grown since, that cluster still runs. `None` if a person has declared it lost. A lineage is one history without
-    /// a gap in the backup.
+    /// grown since, that cluster still runs. `None` after a recovery from other data, whose first leader records the
+    /// end in `ARCHIVED`. A lineage is one history without a gap in the backup.
     pub end: Option<(u64, u64)>,
 }
 

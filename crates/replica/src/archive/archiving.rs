@@ -60,6 +60,7 @@ impl Archiving {
             policy: Policy::with_retention(settings.retention),
             auto_restore: settings.auto_restore,
             identity,
+            seat: super::seat::of(&config.data_dir),
             kind,
             disk: Arc::clone(disk),
             clock: Box::new(move || read_clocks(origin)),
@@ -72,11 +73,15 @@ impl Archiving {
     /// Copies new log entries to the backup until `stop` is closed.
     pub(crate) fn ship(&self, status: &watch::Receiver<Arc<Status>>, stop: &Queue<()>) {
         let mut shipping = ShipLoop::new(self);
+        let mut announced = None;
         repeat(stop, || {
             let status = Arc::clone(&status.borrow());
-            let was_shipping = shipping.lineage().is_some();
             let pause = shipping.step(self, &status);
-            if !was_shipping && let Some(lineage) = shipping.lineage() {
+            // The lineage is found again after every failed upload, which must not look like progress.
+            if let Some(lineage) = shipping.lineage()
+                && announced != Some((status.term, lineage))
+            {
+                announced = Some((status.term, lineage));
                 tracing::info!(
                     url = %self.url,
                     lineage,

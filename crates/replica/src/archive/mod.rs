@@ -27,18 +27,19 @@ mod key_file;
 mod lookup;
 mod mounts;
 mod restore;
+mod seat;
 
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 #[doc(hidden)]
-pub use quorate_archive::Replayed;
-#[doc(hidden)]
 pub use quorate_archive::rfc3339;
 pub use quorate_archive::{
     Archive, ArchiveError, BucketError, Damage, Goal, Loss, Moment, Point, Progress, Span, Survey, Watch,
 };
+#[doc(hidden)]
+pub use quorate_archive::{Catalog, Replayed};
 use quorate_bucket::{Location, Store};
 use quorate_node::recovery::Source;
 
@@ -106,8 +107,8 @@ impl ArchiveConfig {
     }
 
     /// Sets whether a [managed](crate::managed) cluster automatically restores the latest backup when no
-    /// member has any data. The members first watch the backup for up to a minute, to find out whether the
-    /// original cluster is still running.
+    /// member has any data. Unless they run in place of the original cluster, the members first watch the
+    /// backup for up to a minute, to find out whether that cluster is still running.
     #[must_use]
     pub fn auto_restore(mut self, is_allowed: bool) -> Self {
         self.auto_restore = is_allowed;
@@ -143,11 +144,20 @@ impl ArchiveConfig {
         self.read_within(timeout, Archive::sources)
     }
 
-    fn read_within(
+    /// Like [`Self::sources`], but includes the superseded lineages that a plan must show, and the `requested` one.
+    ///
+    /// # Errors
+    /// See [`Self::sources`].
+    #[doc(hidden)]
+    pub fn catalog(&self, requested: Option<u64>, timeout: Duration) -> Result<Catalog, ArchiveError> {
+        self.read_within(timeout, move |archive| archive.catalog(requested))
+    }
+
+    fn read_within<T: Send + 'static>(
         &self,
         timeout: Duration,
-        read: impl FnOnce(&Archive) -> Result<Vec<Source>, ArchiveError> + Send + 'static,
-    ) -> Result<Vec<Source>, ArchiveError> {
+        read: impl FnOnce(&Archive) -> Result<T, ArchiveError> + Send + 'static,
+    ) -> Result<T, ArchiveError> {
         let store = Arc::new(Store::open(self.location.clone())?);
         let archive = Archive::new(Arc::clone(&store) as _, self.keys_for_reading()?);
         let (sender, receiver) = mpsc::channel();

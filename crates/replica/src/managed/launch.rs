@@ -295,7 +295,7 @@ impl Managed {
                 if is_complete
                     && let Some((cluster, revision)) = lifecycle.restored_cluster(&wanted, &answers)?
                 {
-                    is_ready = shared.record_restore(cluster, revision);
+                    is_ready = shared.record_restore(cluster, revision, &wanted);
                 }
                 lifecycle.end_recovery(is_ready, &wanted, &answers)
             })

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_connections::LogThrottle;
-use quorate_node::managed::Backup;
+use quorate_node::managed::{Backup, Wanted};
 use quorate_node::timeouts::CHECK_BACKUP_EVERY;
 use tokio::sync::watch;
 
@@ -58,13 +58,13 @@ impl Shared {
     }
 
     /// Records the restored cluster in the backup. Blocks. Returns false if the restore must be repeated.
-    pub(super) fn record_restore(&self, cluster: ClusterId, revision: u64) -> bool {
+    pub(super) fn record_restore(&self, cluster: ClusterId, revision: u64, wanted: &Wanted) -> bool {
         let lookup = self
             .lookup
             .lock()
             .clone()
             .expect("a lookup has allowed the restore");
-        let result = lookup.record_restore(cluster, revision);
+        let result = lookup.record_restore(cluster, revision, wanted);
         if let Err(error) = &result {
             self.note_failed_restore(&format!("failed to record the restore in the backup: {error}"));
         }
@@ -101,7 +101,7 @@ pub(super) fn poll_backup(
     let Some(archive) = &config.archive else {
         return Ok(watch::channel(Backup::Absent).1);
     };
-    let lookup = archive.lookup().map_err(StartError::of_archive)?;
+    let lookup = archive.lookup(&config.data_dir).map_err(StartError::of_archive)?;
     *shared.lookup.lock() = Some(Arc::clone(&lookup));
     let shared = Arc::clone(shared);
     let (sender, receiver) = watch::channel(Backup::Unknown(
@@ -109,7 +109,7 @@ pub(super) fn poll_backup(
     ));
     let poll = move || match shared.restore_backoff() {
         Some(problem) => Backup::Unknown(problem),
-        None => lookup.look(),
+        None => lookup.look(&shared.list.get()),
     };
 
     // The thread is detached, because a backup location that hangs must delay neither joining nor process exit.

@@ -18,7 +18,11 @@ pub(super) struct History {
 /// Groups the sources whose position is known. A source from before a divergence belongs to both histories.
 pub(super) fn group(survey: &Survey) -> Vec<History> {
     let mut sources = survey.sources();
-    sources.retain(|source| !source.data.is_empty());
+    // Such a lineage was superseded, or the operator has named another location. A plan only lists its loss.
+    let is_retired_lineage = |source: &Source| {
+        matches!(source.id, SourceId::Backup(_)) && source.data.condition == Condition::Retired
+    };
+    sources.retain(|source| !source.data.is_empty() && !is_retired_lineage(source));
     // The most advanced sources come first, so that each of two diverged logs starts its own history.
     sources.sort_by_key(|source| std::cmp::Reverse(source.data.log.as_ref().map(|log| log.committed)));
 

@@ -120,6 +120,10 @@ fn repair(survey: &Survey, histories: &[History]) -> Result<Plan, PlanError> {
 
 fn keep(survey: &Survey, histories: &[History], id: &SourceId) -> Result<Plan, PlanError> {
     let unavailable = || PlanError::Unavailable(id.clone());
+    // Only a lineage can be restored.
+    if *id == SourceId::Backup(None) {
+        return Err(unavailable());
+    }
     let is_member = matches!(id, SourceId::Member(..));
     let Some(history) = histories.iter().find(|history| is_member && history.contains(id)) else {
         let sources = survey.sources();

@@ -73,24 +73,37 @@ pub(super) fn plan(survey: &Survey, candidates: &[&Source]) -> Result<Plan, Plan
     })
 }
 
-/// Only the successor of the cluster that wrote the newest lineage can continue the backup.
+/// Names the cluster that wrote to the members' backup location, unless the restore's own record is more precise.
 fn predecessor(survey: &Survey, chosen: &Source) -> Option<ClusterId> {
     let is_lineage = |source: &&Source| matches!(source.id, SourceId::Backup(_));
-    let newest = survey
-        .external
-        .iter()
-        .filter(is_lineage)
-        .max_by_key(|source| &source.id);
-    // A lineage without a full backup names no cluster. A restore from the backup has then recorded its writer, and any
-    // other source is assumed to belong to that writer.
-    let assumed = chosen.data.cluster().filter(|_| !is_lineage(&chosen));
-    newest.and_then(|lineage| lineage.data.cluster()).or(assumed)
+    let lineages = survey.external.iter().filter(is_lineage);
+    // The numbered lineages are then from another location.
+    if let Some(own) = lineages
+        .clone()
+        .find(|source| source.id == SourceId::Backup(None))
+    {
+        return own.data.cluster();
+    }
+
+    // A lineage without a full backup names no cluster, and is assumed to belong to the other sources' cluster.
+    let writer = lineages
+        .max_by_key(|source| &source.id)
+        .and_then(|newest| newest.data.cluster());
+    if !is_lineage(&chosen) {
+        return writer.or(chosen.data.cluster());
+    }
+    // The restore has recorded where the backup ended, so any later chunk makes the new cluster a copy. That record is
+    // replaced only if the members themselves can extend the backup until they are fenced.
+    let mut clusters = survey.reports.values().filter_map(|report| report.cluster());
+    clusters.find(|cluster| {
+        writer.is_none_or(|writer| writer == *cluster) || chosen.data.cluster() == Some(*cluster)
+    })
 }
 
 /// Returns the newest restorable lineage of the continuous backup.
 pub(super) fn latest_backup(survey: &Survey) -> Option<&Source> {
     let is_lineage =
-        |source: &&Source| matches!(source.id, SourceId::Backup(_)) && source.data.is_restorable();
+        |source: &&Source| matches!(source.id, SourceId::Backup(Some(_))) && source.data.is_restorable();
     survey
         .external
         .iter()

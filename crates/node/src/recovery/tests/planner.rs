@@ -236,6 +236,26 @@ fn repeated_request_only_completes_its_recovery() {
 }
 
 #[test]
+fn restoring_a_lineage_is_a_new_request_once_it_has_other_writes() {
+    let keep = |lineage| Intent::Keep(SourceId::Backup(Some(lineage)));
+    let first = plan(&survey("a, backup 111|"), &keep(1)).unwrap();
+    for (others, lineage, expected) in [
+        ("backup 111|", 1, Err(PlanError::AlreadyDone)),
+        ("backup 12| new", 2, Err(PlanError::AlreadyDone)),
+        ("backup 1111|", 1, Ok("build backup, history in a")),
+        ("backup 1| foreign", 1, Ok("build backup, history in a")),
+        ("b fenced, backup 1111|", 1, Ok("continue, rejoin b")),
+    ] {
+        let mut survey = survey(&format!("a 12| new serving, {others}"));
+        survey.external[0].id = SourceId::Backup(Some(lineage));
+        let data = &mut survey.reports.get_mut("a").unwrap().data;
+        data.get_mut(&Slot::Current).unwrap().ancestry.intent = first.rebuild().unwrap().ancestry.intent;
+        let outcome = plan(&survey, &keep(lineage)).map(|plan| describe(&plan));
+        assert_eq!(outcome, expected.map(str::to_owned), "{others}");
+    }
+}
+
+#[test]
 fn unreachable_builder_blocks_every_rebuild_until_it_is_abandoned() {
     for intent in [
         Intent::Repair,

@@ -195,6 +195,7 @@ impl ContinuousBackup {
             },
             auto_restore: self.with_data == Backup::Restorable,
             identity,
+            seat: None,
             kind: None,
             disk: cluster.server(node).shared_disk(),
             clock: Box::new(move || *shared.lock()),
