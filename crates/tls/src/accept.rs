@@ -126,6 +126,12 @@ impl Acceptor {
         self.0.secret()?.problem()
     }
 
+    /// The reason why the files could not be loaded at the last refresh, if the previous contents are still in use.
+    #[must_use]
+    pub fn file_problem(&self) -> Option<String> {
+        self.0.problem()
+    }
+
     /// Reads the files again, and blocks as long as that takes. Returns true if new contents are in use.
     ///
     /// An invalid file is logged and changes nothing.

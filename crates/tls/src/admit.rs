@@ -7,7 +7,8 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use crate::certificate::PeerCertificate;
+use crate::certificate::{PeerCertificate, ShownChain};
+use crate::refusal::{conclude, postpone};
 use crate::terms::Allowed;
 use crate::trusted::{End, Trusted};
 
@@ -18,6 +19,23 @@ pub(crate) struct Admission {
     pub(crate) verifier: Arc<dyn ClientCertVerifier>,
     pub(crate) trusted: Trusted,
     pub(crate) allowed: Allowed,
+}
+
+impl Admission {
+    fn check(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        if let Err(refusal) = self.verifier.verify_client_cert(end_entity, intermediates, now) {
+            self.trusted.reconsider(end_entity, End::Client, now, refusal)?;
+        }
+        if !self.allowed.allows(&PeerCertificate::of(end_entity)) {
+            return Err(CertificateError::ApplicationVerificationFailure.into());
+        }
+        Ok(())
+    }
 }
 
 impl ClientCertVerifier for Admission {
@@ -32,13 +50,15 @@ impl ClientCertVerifier for Admission {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.trusted.check_usable(end_entity)?;
-        if let Err(refusal) = self.verifier.verify_client_cert(end_entity, intermediates, now) {
-            self.trusted.reconsider(end_entity, End::Client, now, refusal)?;
+        if let Err(error) = self.check(end_entity, intermediates, now) {
+            let chain = ShownChain {
+                leaf: end_entity.clone().into_owned(),
+                others: intermediates.iter().map(|it| it.clone().into_owned()).collect(),
+                at: now,
+            };
+            postpone(error, chain)?;
         }
-        match self.allowed.allows(&PeerCertificate::of(end_entity)) {
-            true => Ok(ClientCertVerified::assertion()),
-            false => Err(CertificateError::ApplicationVerificationFailure.into()),
-        }
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -47,7 +67,7 @@ impl ClientCertVerifier for Admission {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls12_signature(message, certificate, signed)
+        conclude(self.verifier.verify_tls12_signature(message, certificate, signed))
     }
 
     fn verify_tls13_signature(
@@ -56,7 +76,7 @@ impl ClientCertVerifier for Admission {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls13_signature(message, certificate, signed)
+        conclude(self.verifier.verify_tls13_signature(message, certificate, signed))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -26,6 +26,7 @@ mod pem;
 mod private_file;
 mod profile;
 mod redact;
+mod refusal;
 mod reloaded;
 mod secret;
 mod self_signed;
@@ -51,6 +52,7 @@ pub use private_file::{create_private_file, replace_private_file, replace_shared
 #[doc(hidden)]
 pub use profile::ServerProfile;
 pub use redact::{contains_key_material, without_secrets};
+pub use refusal::Refusal;
 pub use secret::{
     CertificateRecord, ClusterSecret, PEER_NAME, PemCredentials, SecretError, SecretFile, SecretId,
     SecretStage,

@@ -24,6 +24,8 @@ pub(crate) struct Reloaded<T> {
     current: RwLock<Arc<T>>,
     validity: RwLock<Option<Validity>>,
     seen: Mutex<Seen>,
+    /// The logged problem with the files, until they are valid again.
+    problem: RwLock<Option<String>>,
     changes: watch::Sender<()>,
 }
 
@@ -54,6 +56,7 @@ impl<T> Reloaded<T> {
                 found: Ok(contents),
                 complaint: None,
             }),
+            problem: RwLock::new(None),
             changes: watch::Sender::new(()),
         })
     }
@@ -69,6 +72,11 @@ impl<T> Reloaded<T> {
     /// The dates of the certificates in use. It does not wait for a refresh that is under way.
     pub(crate) fn validity(&self) -> Option<Validity> {
         self.validity.read().clone()
+    }
+
+    /// The reason why [`Self::open`] would fail now. It does not wait for a refresh that is under way.
+    pub(crate) fn problem(&self) -> Option<String> {
+        self.problem.read().clone()
     }
 
     /// Changes whenever new settings are in use.
@@ -87,8 +95,12 @@ impl<T> Reloaded<T> {
                     %error,
                     "failed to reload TLS certificates; continuing to use the previous certificates"
                 );
+                *self.problem.write() = Some(error.to_string());
             }
             return false;
+        }
+        if let Err(error) = found {
+            seen.found = Err(error);
         }
         let made = read.and_then(|contents| {
             let made = (self.make)(&self.files, &contents, &self.protocols);
@@ -100,6 +112,7 @@ impl<T> Reloaded<T> {
                 *self.current.write() = Arc::new(made);
                 self.changes.send_replace(());
                 seen.complaint = None;
+                *self.problem.write() = None;
                 tracing::info!(files = %self.files.names(), "reloaded TLS certificates for new connections");
                 if let Ok(contents) = &seen.found {
                     warn_of_own(&self.files, contents);
@@ -108,9 +121,6 @@ impl<T> Reloaded<T> {
                 true
             }
             Err(error) => {
-                if let TlsError::Read { .. } | TlsError::TooLarge(_) = error {
-                    seen.found = Err(error.to_string());
-                }
                 seen.complaint = Some(error);
                 false
             }

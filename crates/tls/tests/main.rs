@@ -4,5 +4,6 @@
 
 mod made_by_hand;
 mod profile;
+mod refusal;
 mod secret;
 mod tls;
