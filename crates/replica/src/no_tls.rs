@@ -91,6 +91,10 @@ impl NoTls {
         match *self {}
     }
 
+    pub(crate) fn file_problem(&self) -> Option<String> {
+        match *self {}
+    }
+
     pub(crate) async fn keep_fresh(&self) {
         match *self {}
     }

@@ -40,6 +40,7 @@ mod redundancy;
 mod report;
 mod report_pace;
 pub mod space_alarm;
+mod stale_leader;
 mod stores;
 #[cfg(test)]
 mod tests;
@@ -55,6 +56,7 @@ pub use journal::{Change, Journal};
 pub use monitor::{Connection, Monitor, Sample};
 pub use report::{BackupReport, Hearing, Report};
 pub use report_pace::{ReportChanges, ReportGeneration, ReportPace};
+pub(crate) use stale_leader::DIFFERS_FROM_MEMBERSHIP;
 pub use stores::import_finding;
 pub use verdict::{MemberHealth, State, Verdict};
 

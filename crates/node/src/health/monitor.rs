@@ -11,6 +11,7 @@ use super::finding::{Cause, Effect, Finding, Span};
 use super::links::Reports;
 use super::own::Timers;
 use super::report::{BackupReport, Hearing, Report, printable};
+use super::stale_leader::StaleLeader;
 use super::verdict::{MemberHealth, State, Verdict};
 use crate::contract::{Pause, Program};
 use crate::roster::shares_address;
@@ -29,6 +30,7 @@ pub struct Monitor {
     peers: BTreeMap<NodeId, Peer>,
     report: Report,
     successor: Option<NodeId>,
+    stale_leader: StaleLeader,
 }
 
 /// The measurements of a member at one moment.
@@ -131,6 +133,7 @@ impl Monitor {
             peers: BTreeMap::new(),
             report: Report::default(),
             successor: None,
+            stale_leader: StaleLeader::default(),
         }
     }
 
@@ -295,7 +298,7 @@ impl Monitor {
         }
     }
 
-    fn judge(&self, sample: &Sample<'_>, now: Duration) -> Verdict {
+    fn judge(&mut self, sample: &Sample<'_>, now: Duration) -> Verdict {
         let status = sample.status;
         let reports = self.reports(status, now);
         let mut members = BTreeMap::from([(status.id, MemberHealth::of(Some(&self.report), Some(0)))]);
@@ -320,6 +323,8 @@ impl Monitor {
             members,
             backup_lag: None,
         };
+        self.stale_leader
+            .reattribute(&mut verdict.findings, status, now, self.timeout);
         verdict.conclude();
         verdict.downgrade_standby_findings(&status.configuration);
         verdict

@@ -49,6 +49,18 @@ impl ArchiveConfig {
         })
     }
 
+    /// Returns a function that says why the key file would fail at the next start. Returns `None` for a pipe, which can
+    /// be read only once, and for a cluster file, which has its own check.
+    pub(crate) fn key_file_check(&self) -> Option<impl Fn() -> Option<String> + use<>> {
+        let file = self.key_file.as_ref().filter(|file| file.is_file())?;
+        if ClusterSecret::is_in(&read_key_file(file).ok()?) {
+            return None;
+        }
+        let mut config = self.clone();
+        config.key_bytes = None;
+        Some(move || config.keys_for_writing().err().map(|error| error.to_string()))
+    }
+
     fn keys(&self, parse: fn(&Path, &[u8]) -> Result<Keys, KeyFileError>) -> Result<Keys, ArchiveError> {
         let Some(file) = &self.key_file else {
             return Ok(Keys::default());

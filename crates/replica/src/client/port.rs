@@ -126,6 +126,7 @@ where
                 () = ended => {}
                 () = port.accept(listener) => {}
                 () = port.keep_certificates_fresh() => {}
+                () = port.report_unusable_certificates() => {}
             }
         });
         Ok(address)
@@ -218,6 +219,27 @@ where
         match &self.security {
             Some(security) => security.keep_fresh().await,
             None => std::future::pending().await,
+        }
+    }
+
+    /// Reports TLS files that would fail at the next start. Never returns.
+    async fn report_unusable_certificates(&self) {
+        const FILES: &str = "TLS files for clients";
+        let Some(security) = &self.security else {
+            return std::future::pending().await;
+        };
+        let mut was_unusable = false;
+        loop {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let problem = security.file_problem();
+            // A port with valid files must not clear the finding of another port.
+            if (was_unusable || problem.is_some())
+                && let Some(node) = self.node.upgrade()
+            {
+                was_unusable = problem.is_some();
+                node.health
+                    .set(FILES, crate::health::unusable_files(node.node, FILES, problem));
+            }
         }
     }
 

@@ -34,6 +34,7 @@ mod board;
 mod files;
 mod finding_log;
 mod probe;
+mod restart;
 mod space_meter;
 mod watched_disk;
 mod watcher;
@@ -43,10 +44,13 @@ pub use quorate_node::health::{Cause, DiskSpace, Effect, Finding, MemberHealth, 
 pub use quorate_node::health::{Size, SpaceGauge, Span, space_alarm};
 #[doc(hidden)]
 pub use quorate_node::recovery::diagnose;
+#[doc(hidden)]
+pub use restart::unusable_files;
 
 pub(crate) use board::Board;
 pub(crate) use files::FileWatcher;
 pub(crate) use probe::probe_disk;
+pub(crate) use restart::check_directory;
 pub(crate) use space_meter::SpaceMeter;
 pub(crate) use watched_disk::{DiskActivity, WatchedDisk};
 pub(crate) use watcher::{AdmissionFinding, Certificates, Peers, Sources, Watcher};

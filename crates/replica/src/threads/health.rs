@@ -17,7 +17,8 @@ use crate::archive::Archiving;
 use crate::config::Config;
 use crate::error::{StartError, Stopped};
 use crate::health::{
-    Board, Cause, Effect, FileWatcher, Finding, Peers, Sources, SpaceMeter, Watcher, probe_disk,
+    Board, Cause, Effect, FileWatcher, Finding, Peers, Sources, SpaceMeter, Watcher, check_directory,
+    probe_disk, unusable_files,
 };
 use crate::machine::Machine;
 use crate::queue::Queue;
@@ -54,6 +55,7 @@ impl HealthThreads {
                 node.archiving.is_none() && Archived::read(disk.as_ref()).is_some_and(|it| it.began > 0);
             let own = Arc::clone(&disk);
             let started = Instant::now();
+            let check_restart = restart_check(config, node);
             let check = move || {
                 if lost_backup {
                     board.set(
@@ -62,6 +64,7 @@ impl HealthThreads {
                     );
                 }
                 check_path(directory.as_deref(), id, &board, &signal);
+                check_restart();
                 let detail = |index| {
                     format!(
                         "has committed log entries up to index {index} that were missing from a leader's log"
@@ -128,6 +131,31 @@ impl HealthThreads {
         let handle = spawn_guarded(config, thread, stop_signal, move || body(&stop))?;
         self.threads.push(handle);
         Ok(())
+    }
+}
+
+/// Returns a function that reports whether the node could restart.
+fn restart_check<M: Machine>(config: &Config, node: &super::Running<M>) -> impl Fn() + use<M> {
+    let id = node.node;
+    let board = Arc::clone(&node.health);
+    let data_dir = config.data_dir.clone();
+    let security = node
+        .requests
+        .as_ref()
+        .and_then(|requests| requests.dialer.security.clone());
+    #[cfg(feature = "archive")]
+    let check_key = config
+        .archive
+        .as_ref()
+        .and_then(crate::archive::ArchiveConfig::key_file_check);
+    move || {
+        #[cfg(feature = "archive")]
+        if let Some(check_key) = &check_key {
+            board.set("backup key", unusable_files(id, "backup key", check_key()));
+        }
+        let problem = security.as_ref().and_then(|security| security.file_problem());
+        board.set("peer TLS files", unusable_files(id, "peer TLS files", problem));
+        board.set("data directory", check_directory(id, &data_dir));
     }
 }
 

@@ -115,6 +115,11 @@ impl PortSecurity {
         self.0.accept_watched(socket, timeout).await
     }
 
+    /// The reason why the TLS files could not be loaded again.
+    pub(crate) fn file_problem(&self) -> Option<String> {
+        self.0.file_problem()
+    }
+
     /// Reads changed certificates again. Never returns.
     pub(crate) async fn keep_fresh(&self) {
         self.0.keep_fresh().await;

@@ -211,6 +211,13 @@ impl Security {
             .collect()
     }
 
+    /// The reason why the TLS files could not be loaded again.
+    pub(crate) fn file_problem(&self) -> Option<String> {
+        self.acceptor()
+            .and_then(Acceptor::file_problem)
+            .or_else(|| self.connector.file_problem())
+    }
+
     /// Reads changed certificates again. Never returns.
     pub(crate) async fn keep_fresh(&self) {
         let Some(acceptor) = &self.acceptor else {

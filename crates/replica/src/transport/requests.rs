@@ -93,7 +93,7 @@ pub(crate) struct Requests {
     listed: OnceLock<Listed>,
     /// Set if the process takes part in recoveries.
     pub(crate) gate: Option<Gate>,
-    pub(super) dialer: PeerDialer,
+    pub(crate) dialer: PeerDialer,
     pub(super) links: Arc<Links>,
     roster: watch::Sender<Arc<Roster>>,
 }

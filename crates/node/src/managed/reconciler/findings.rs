@@ -21,7 +21,7 @@ use quorate_raft::{MemberKind, NodeId, Status, Target};
 
 use super::Reconciler;
 use crate::codec::MemberContext;
-use crate::health::{Cause, Effect, Finding, RUN_RECOVERY};
+use crate::health::{Cause, DIFFERS_FROM_MEMBERSHIP, Effect, Finding, RUN_RECOVERY};
 use crate::managed::site::managed_members;
 use crate::managed::{Answers, PriorData, Recovery, State, Wanted, WantedMember, is_active, name_of};
 use crate::roster::address_of;
@@ -198,9 +198,7 @@ impl Reconciler {
         }
 
         let differences = differences.join(", ");
-        Some(format!(
-            "has a members file that differs from the cluster membership: {differences}"
-        ))
+        Some(format!("{DIFFERS_FROM_MEMBERSHIP}{differences}"))
     }
 
     /// Compares a listed member with the voter or standby at its address.
