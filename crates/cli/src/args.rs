@@ -246,7 +246,11 @@ fn read(words: &[OsString], lookup: impl Fn(&str) -> Option<OsString>) -> Result
                 source == Some(ValueSource::CommandLine)
             };
             let names_member = is_given("data_dir") || is_given("config_file");
-            options.has_endpoints = is_given("endpoints") || (is_given("credentials") && !names_member);
+            if is_given("endpoints") {
+                options.client_flag = Some("--endpoints");
+            } else if is_given("credentials") && !names_member {
+                options.client_flag = Some("--credentials");
+            }
             if is_given("endpoints") && names_member {
                 return Err(ParseError::Said(
                     "--endpoints cannot be combined with --data-dir or --config-file".to_owned(),

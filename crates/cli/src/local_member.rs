@@ -10,9 +10,10 @@ pub(crate) mod service;
 pub(crate) use invalid_cluster_file::InvalidClusterFile;
 
 use crate::privileges::{self, Owner};
+use crate::selection::{self, Candidate, OtherCluster};
 use crate::settings_file::{self, Settings};
 use crate::{args, start};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use quorate::config::Plaintext;
 use quorate::managed::Managed;
@@ -60,13 +61,47 @@ impl Flags {
     /// object store credentials. If the settings come from `SETTINGS`, root becomes the owner of that file.
     ///
     /// # Errors
-    /// Fails if there is no member, or if its settings are unknown or invalid.
+    /// Fails if there is no member, if its settings are unknown or invalid, or if a variable names another cluster.
     pub(crate) fn find(&self) -> anyhow::Result<LocalMember> {
-        self.search()?
-            .context("found no member on this machine; pass its data directory with --data-dir")
+        let member = self
+            .search()?
+            .context("found no member on this machine; pass its data directory with --data-dir")?;
+        self.check_selected(&member).map_err(|other| {
+            anyhow!(
+                "{other}; run this command on a member of the named cluster, or select the local member with \
+                 `--data-dir {}`",
+                shell_word(&member.config.data_dir.to_string_lossy())
+            )
+        })?;
+        Ok(member)
     }
 
-    /// Like [`Self::find`], but returns `None` if nothing suggests that this machine has a member.
+    /// Fails if no flag has selected `member`, and a variable names another cluster.
+    pub(crate) fn check_selected(&self, member: &LocalMember) -> Result<(), OtherCluster> {
+        if self.given().is_some() {
+            return Ok(());
+        }
+        Candidate::of_member(member).check()
+    }
+
+    /// Returns the flag that selects the member, if there is one.
+    pub(crate) fn given(&self) -> Option<&'static str> {
+        if self.data_dir.is_some() {
+            return Some("--data-dir");
+        }
+        self.config_file.as_ref().map(|_| "--config-file")
+    }
+
+    /// Returns what has selected the cluster of the member that was found.
+    pub(crate) fn selected_by(&self) -> &'static str {
+        self.given()
+            .or_else(selection::client_variable)
+            .or_else(selection::local_variable)
+            .unwrap_or("default")
+    }
+
+    /// Like [`Self::find`], but returns `None` if nothing suggests that this machine has a member. The caller must use
+    /// [`Self::check_selected`].
     pub(crate) fn search(&self) -> anyhow::Result<Option<LocalMember>> {
         let service = ServiceEnvironment::read();
         let of_service = service.as_ref().map(|service| {
@@ -185,6 +220,16 @@ impl LocalMember {
             member.config = managed.config();
         }
         Ok(member)
+    }
+}
+
+impl std::fmt::Display for LocalMember {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "member {:?}", self.config.name)?;
+        if let Some(url) = self.config.initial_advertise_peer_urls.first() {
+            write!(f, " at {}", url.authority())?;
+        }
+        write!(f, " ({})", self.config.data_dir.display())
     }
 }
 

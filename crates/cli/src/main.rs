@@ -31,6 +31,7 @@ mod recover;
 mod reference;
 mod reset_root_password;
 mod secret;
+mod selection;
 mod settings_file;
 mod sim;
 mod snapshot;

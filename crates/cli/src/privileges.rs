@@ -63,7 +63,8 @@ pub(crate) fn read_as_operator<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     on_own_thread(this_thread::allow_reading, work)
 }
 
-/// Runs `work` with all of the operator's permissions. It must use only paths from the command line.
+/// Runs `work` with all of the operator's permissions. It must use only paths from the command line or the
+/// environment.
 pub(crate) fn write_as_operator<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     on_own_thread(this_thread::become_root, work)
 }

@@ -54,6 +54,8 @@ mod transition;
 mod translate;
 mod url;
 mod usage;
+#[doc(hidden)]
+pub mod view;
 
 pub use auth::{PasswordResetError, reset_root_password};
 pub use background::compaction::AutoCompaction;

@@ -444,6 +444,7 @@ impl Server {
         }
         self.spawn(readiness::prepare(node(), own, ready));
         self.spawn(bootstrap::maintain(node()));
+        self.spawn(health::follow_token_keys(node()));
         self.spawn(tasks::follow_leader(node(), leaderless));
         self.spawn(crate::background::priority::run(node(), priority));
         self.spawn(tasks::remove_compacted(node()));

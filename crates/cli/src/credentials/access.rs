@@ -1,7 +1,8 @@
 //! The flags that select the cluster for `quorate credentials` and `quorate secret`.
 
 use super::survey::Survey;
-use anyhow::{Context, ensure};
+use crate::selection::Candidate;
+use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use quorate_ctl::admin::Admin;
 use quorate_ctl::cluster_file::{self, ClusterFile};
@@ -47,6 +48,11 @@ impl SecretFlags {
         let path = path
             .context("found no cluster.conf in this directory; pass the cluster file with --cluster-file")?;
         let file = ClusterFile::read(&path)?;
+        if !self.names_cluster() {
+            Candidate::of_file(&path, &file).check().map_err(|other| {
+                anyhow!("{other}; select a cluster with --cluster-file, or unset the variable")
+            })?;
+        }
         let session = self.session(&path, Credentials::for_operator(&file)?)?;
         Ok((session, file))
     }
@@ -61,6 +67,10 @@ impl SecretFlags {
             text += &format!(" --endpoints {}", shell_word(&self.endpoints.join(",")));
         }
         text
+    }
+
+    fn names_cluster(&self) -> bool {
+        self.cluster_file.is_some() || !self.endpoints.is_empty()
     }
 
     fn session(&self, file: &Path, mut credentials: Credentials) -> anyhow::Result<Session> {
@@ -92,8 +102,11 @@ impl AdminFlags {
         let issuer = credentials
             .certificate()
             .and_then(|certificate| certificate.secret_stage());
+        // A copy for a recovery drill has the same secret.
+        let has_endpoints = self.secret.names_cluster()
+            || Candidate::of_file(&session.file, &file).serves_any(&credentials.endpoints);
         ensure!(
-            issuer.is_some_and(|stage| stage.id == file.secret.stage().id),
+            has_endpoints && issuer.is_some_and(|stage| stage.id == file.secret.stage().id),
             "{} and {} belong to different clusters; unset --credentials (QUORATE_CREDENTIALS) to use the cluster \
              file, or run the command in another directory and without --cluster-file (QUORATE_CLUSTER_FILE)",
             path.display(),
@@ -111,7 +124,7 @@ impl Session {
                 self.file.display()
             )
         })?;
-        Ok(Survey::from_answers(&answers))
+        Survey::from_answers(&answers)
     }
 }
 

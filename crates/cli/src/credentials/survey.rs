@@ -1,9 +1,9 @@
 //! What each member reports about its cluster secret and its clients. This module performs no I/O.
 
 use quorate_ctl::diagnosis::Answer;
+pub(crate) use quorate_server::view::Client;
+use quorate_server::view::Security;
 use quorate_tls::SecretStage;
-use serde::Deserialize;
-use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// The state of all members, including witnesses and standbys.
@@ -29,19 +29,8 @@ pub(crate) struct Report {
     pub(crate) problem: Option<String>,
     pub(crate) clients: Vec<Client>,
     pub(crate) lists_all_clients: bool,
-}
-
-/// A client certificate that is in use.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Client {
-    pub(crate) user: String,
-    pub(crate) serial: String,
-    pub(crate) generation: Option<u32>,
-    pub(crate) address: String,
-    pub(crate) connections: usize,
-    /// The seconds since the latest connection was opened. Unlike timestamps, ages are comparable between members.
-    pub(crate) handshake_age: f64,
+    /// See [`Security::unobserved_users`].
+    pub(crate) unobserved_users: Vec<String>,
 }
 
 /// The evidence that a copy of the cluster file is not the one that the cluster uses.
@@ -59,44 +48,36 @@ pub(crate) enum WrongCopy {
 }
 
 impl Survey {
-    pub(super) fn from_answers(answers: &[Answer]) -> Self {
+    pub(super) fn from_answers(answers: &[Answer]) -> anyhow::Result<Self> {
         let mut errors = Vec::new();
         let mut views = Vec::new();
         for answer in answers {
             // An answer with an error has at most the public view, which says nothing about the secret.
             match &answer.error {
                 Some(error) => errors.push(format!("{}: {error}", answer.endpoint)),
-                None => views.extend(&answer.views),
+                None => views.extend(crate::status::views_in(answer)?),
             }
         }
 
         // The health verdict has the names, but lists no members just after a start. The Raft configuration always does.
-        let listed = || {
-            views
-                .iter()
-                .filter_map(|view| view["members"].as_array())
-                .flatten()
-        };
-        let configured = views
+        let listed = views
             .iter()
-            .filter_map(|view| view["replication"].as_object())
-            .flatten();
-        let mut ids: BTreeSet<&str> = configured.map(|(id, _)| id.as_str()).collect();
-        ids.extend(listed().filter_map(|member| member["id"].as_str()));
-
-        let members = ids.into_iter().map(|id| {
-            let name = listed()
-                .find(|member| member["id"] == id)
-                .and_then(|member| member["name"].as_str());
-            let view = views.iter().find(|view| view["id"] == id);
-            Member {
-                name: name.unwrap_or(id).to_owned(),
-                report: view.map(|view| Report::parse(&view["security"])),
-            }
-        });
+            .flat_map(|view| &view.members)
+            .map(|member| &member.id);
+        let configured = views.iter().flat_map(|view| view.replication.keys());
+        let members = BTreeSet::from_iter(listed.chain(configured))
+            .into_iter()
+            .map(|id| {
+                let name = views.iter().find_map(|view| view.name_of(id));
+                let view = views.iter().find(|view| view.id.as_ref() == Some(id));
+                Member {
+                    name: name.unwrap_or(id).to_owned(),
+                    report: view.map(|view| Report::of(&view.security)),
+                }
+            });
         let mut members = Vec::from_iter(members);
         members.sort_by(|left, right| left.name.cmp(&right.name));
-        Self { members, errors }
+        Ok(Self { members, errors })
     }
 
     /// Returns the name and report of each reachable member.
@@ -127,13 +108,13 @@ impl Survey {
 }
 
 impl Report {
-    fn parse(security: &Value) -> Self {
-        let clients = Vec::<Client>::deserialize(&security["clients"]);
+    fn of(security: &Security) -> Self {
         Self {
-            stage: security["secret"].as_str().and_then(|text| text.parse().ok()),
-            problem: security["secretProblem"].as_str().map(str::to_owned),
-            lists_all_clients: clients.is_ok() && security["isTruncated"] == false,
-            clients: clients.unwrap_or_default(),
+            stage: security.secret.as_ref().and_then(|text| text.parse().ok()),
+            problem: security.secret_problem.clone(),
+            lists_all_clients: security.clients.is_some() && !security.is_truncated,
+            clients: security.clients.clone().unwrap_or_default(),
+            unobserved_users: security.unobserved_users.clone(),
         }
     }
 }
@@ -177,16 +158,19 @@ pub(crate) mod tests {
 
     #[test]
     fn one_endpoint_accounts_for_every_member() {
-        let members = json!([{"id": "1", "name": "a"}, {"id": "2", "name": "b"}, {"id": "3", "name": "c"}]);
+        let members = [("1", "a"), ("2", "b"), ("3", "c")]
+            .map(|(id, name)| json!({"id": id, "name": name, "state": "well"}));
         let security = json!({"secret": stable(1).to_string(), "clients": [], "isTruncated": false});
         let survey = Survey::from_answers(&[Answer {
             endpoint: "a".to_owned(),
             views: vec![
-                json!({"id": "1", "members": members, "security": security}),
-                json!({"id": "2", "members": [], "replication": {"4": {}}}),
+                json!({"id": "1", "state": "well", "findings": [], "members": members, "security": security}),
+                json!({"id": "2", "state": "well", "findings": [], "members": [],
+                    "replication": {"4": {"role": "learner"}}}),
             ],
             error: None,
-        }]);
+        }])
+        .unwrap();
 
         let reports = survey
             .reports()

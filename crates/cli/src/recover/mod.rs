@@ -80,9 +80,8 @@ async fn recover(options: &Options, record: &mut Record) -> Result<Ending, Endin
     say(
         options,
         &format!(
-            "Examining the cluster from member {:?} ({})...",
-            member.config.name,
-            data_dir.display()
+            "Examining the cluster from {member}, selected by {}...",
+            options.local.selected_by()
         ),
     );
     let mut survey = sources.survey().await?;

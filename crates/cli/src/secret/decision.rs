@@ -50,6 +50,11 @@ pub(super) enum Blocker {
         address: String,
         serial: String,
     },
+    #[error(
+        "user {0:?} has only old credentials, and a recently added, replaced or upgraded member cannot tell whether \
+         they are in use; renew them with `quorate credentials issue`, or revoke them"
+    )]
+    UnobservedUser(String),
 }
 
 /// Decides a step for a cluster file that is at stage `file` and has the `listed` members.
@@ -122,6 +127,13 @@ fn client_blockers(file: SecretStage, survey: &Survey) -> Vec<Blocker> {
         if !report.lists_all_clients {
             blockers.push(Blocker::UnknownClients(name.to_owned()));
         }
+        blockers.extend(
+            report
+                .unobserved_users
+                .iter()
+                .cloned()
+                .map(Blocker::UnobservedUser),
+        );
         // Clients of even earlier generations are already rejected.
         let previous = Some(file.generation.saturating_sub(1));
         for client in report

@@ -6,6 +6,7 @@
 use super::evidence::Evidence;
 use super::members::DataSummary;
 use super::report::Report;
+use super::view::{Security, View};
 use quorate::recovery::Source;
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -23,7 +24,7 @@ pub(super) fn save(path: &Path, report: Report, evidence: &Evidence) -> io::Resu
         "status": report.redacted(),
         "settings": evidence.local.as_ref().map(|local| &local.settings),
         "peers": Value::from_iter(survey.peers.iter().map(|(name, peer)| (name, peer.address.clone()))),
-        "views": evidence.views,
+        "views": views(evidence),
         "sources": Value::from_iter(survey.sources().iter().map(describe)),
     });
 
@@ -37,6 +38,17 @@ pub(super) fn save(path: &Path, report: Report, evidence: &Evidence) -> io::Resu
         .inspect_err(|_| {
             let _ = fs::remove_file(path);
         })
+}
+
+/// Returns the views without the parts that can name keys and users. The status has a redacted copy of the warnings.
+pub(super) fn views(evidence: &Evidence) -> Vec<View> {
+    let mut views = evidence.views.clone();
+    for view in &mut views {
+        view.replicator_problems.clear();
+        view.verdict.warnings.clear();
+        view.security = Security::default();
+    }
+    views
 }
 
 fn describe(source: &Source) -> Value {

@@ -3,22 +3,31 @@
 use super::Options;
 use super::view::View;
 use crate::local_member::{self, InvalidClusterFile, LocalMember, UnknownSettings};
+use crate::privileges::write_as_operator;
+use crate::selection::{self, OtherCluster};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures::future::join_all;
 use quorate::archive::ArchiveConfig;
 use quorate::recovery::{self, Activity, MemberReport, Source, Survey};
-use quorate_ctl::ClusterFlags;
+use quorate_ctl::diagnosis::{self, Answer};
 use quorate_wal::{Disk, OsDisk};
+use serde::Deserialize;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
 /// Everything that was learned about the cluster.
 #[derive(Default)]
 pub(super) struct Evidence {
+    /// The member or the endpoints through which the cluster was examined.
+    pub(super) examined_from: String,
+    /// The flag or variable that has selected the cluster, or `default`.
+    pub(super) selected_by: &'static str,
     /// The views of the members that run a node, the best informed one first.
     pub(super) views: Vec<View>,
     /// The reports of all processes and of a stopped local member. Empty if the client port was used.
@@ -33,18 +42,33 @@ pub(super) struct Evidence {
     pub(super) notes: Vec<String>,
 }
 
+impl Evidence {
+    /// Fails if the views come from several clusters, in which case one's health says nothing about the others.
+    pub(super) fn check_one_cluster(&self) -> anyhow::Result<()> {
+        let clusters = BTreeSet::from_iter(self.views.iter().filter_map(|view| view.cluster_id.as_deref()));
+        ensure!(
+            clusters.len() <= 1,
+            "the members that were reached from {} belong to different clusters ({}); pass the endpoints of one \
+             cluster with --endpoints",
+            self.examined_from,
+            Vec::from_iter(clusters).join(", ")
+        );
+        Ok(())
+    }
+}
+
 pub(super) async fn collect(options: &Options) -> anyhow::Result<Evidence> {
     let deadline = Instant::now() + TIMEOUT;
     let flags = options.local.clone();
-    let found = if options.has_endpoints {
+    let found = if options.client_flag.is_some() {
         Ok(None)
     } else {
         read_disk(deadline, move || flags.search()).await
     };
 
     let mut evidence = match found {
-        Ok(Some(member)) => through_peer_port(member, deadline).await?,
-        Ok(None) => through_client_port(&options.cluster, deadline).await?,
+        Ok(Some(member)) => through_found_member(member, options, deadline).await?,
+        Ok(None) => through_client_port(options, deadline).await?,
         Err(error) => without_settings(error, options, deadline).await?,
     };
     evidence.local_flags = options.local.clone();
@@ -58,6 +82,54 @@ pub(super) async fn collect(options: &Options) -> anyhow::Result<Evidence> {
     Ok(evidence)
 }
 
+/// Uses the member that was found on this machine, unless the operator has named another cluster.
+async fn through_found_member(
+    member: LocalMember,
+    options: &Options,
+    deadline: Instant,
+) -> anyhow::Result<Evidence> {
+    if let Err(other) = check_selected(&member, options, deadline).await? {
+        ensure!(
+            selection::client_variable().is_some(),
+            "{other}; select a cluster with --credentials or --data-dir"
+        );
+        let remote = through_client_port(options, deadline).await;
+        let mut evidence = remote.with_context(|| format!("{other}, so the client port was used"))?;
+        evidence
+            .notes
+            .push(format!("{other}. To examine that member, pass --data-dir"));
+        return Ok(evidence);
+    }
+
+    let mut evidence = through_peer_port(member, deadline).await?;
+    evidence.selected_by = options.local.selected_by();
+    // The directory may be left over from an earlier cluster that had the named endpoints.
+    let is_named = options.local.given().is_none() && selection::client_variable().is_some();
+    let is_stopped = evidence
+        .survey
+        .reports
+        .values()
+        .all(|report| report.activity == Activity::Stopped);
+    if is_named
+        && is_stopped
+        && evidence.views.is_empty()
+        && let Ok(remote) = through_client_port(options, deadline).await
+    {
+        return Ok(remote);
+    }
+    Ok(evidence)
+}
+
+async fn check_selected(
+    member: &LocalMember,
+    options: &Options,
+    deadline: Instant,
+) -> anyhow::Result<Result<(), OtherCluster>> {
+    let member = member.clone();
+    let flags = options.local.clone();
+    read_disk(deadline, move || Ok(flags.check_selected(&member))).await
+}
+
 /// Collects what is available although the search for the local member has failed with `error`.
 async fn without_settings(
     error: anyhow::Error,
@@ -65,17 +137,21 @@ async fn without_settings(
     deadline: Instant,
 ) -> anyhow::Result<Evidence> {
     if let Some(invalid) = error.downcast_ref::<InvalidClusterFile>()
-        && let Some(evidence) = through_serving_member(invalid.clone(), deadline).await
+        && let Some(evidence) = through_serving_member(invalid.clone(), options, deadline).await
     {
         return Ok(evidence);
     }
-    if options.local.data_dir.is_some() || options.local.config_file.is_some() {
+    if let Some(flag) = options.local.given() {
         let unknown: UnknownSettings = error.downcast()?;
-        return read_disk(deadline, move || of_directory(unknown)).await;
+        let evidence = read_disk(deadline, move || of_directory(unknown)).await?;
+        return Ok(Evidence {
+            selected_by: flag,
+            ..evidence
+        });
     }
 
     // For example, this user may not read the member's directory.
-    let remote = through_client_port(&options.cluster, deadline).await;
+    let remote = through_client_port(options, deadline).await;
     let mut evidence = remote.with_context(|| format!("{error:#}. The client port failed too"))?;
     evidence
         .notes
@@ -85,12 +161,18 @@ async fn without_settings(
 
 /// Uses the last valid member list, which the running local member reports. Returns `None` unless that member has a
 /// leader, because recovery advice that ignores the backup in the cluster file could lose data.
-async fn through_serving_member(invalid: InvalidClusterFile, deadline: Instant) -> Option<Evidence> {
+async fn through_serving_member(
+    invalid: InvalidClusterFile,
+    options: &Options,
+    deadline: Instant,
+) -> Option<Evidence> {
     let note = format!("Correct the cluster file, because this member cannot restart with it: {invalid}");
     let member = read_disk(deadline, move || Ok(invalid.partial_member()))
         .await
         .ok()??;
+    check_selected(&member, options, deadline).await.ok()?.ok()?;
     let mut evidence = through_peer_port(member, deadline).await.ok()?;
+    evidence.selected_by = options.local.selected_by();
 
     let survey = &mut evidence.survey;
     let report = survey.reports.get(&survey.local)?;
@@ -119,7 +201,8 @@ async fn through_peer_port(local: LocalMember, deadline: Instant) -> anyhow::Res
     );
 
     let mut evidence = Evidence {
-        views,
+        examined_from: local.to_string(),
+        views: views?,
         ..Evidence::default()
     };
     match survey.context(SLOW_DISK).and_then(|survey| Ok(survey?)) {
@@ -137,7 +220,7 @@ async fn through_peer_port(local: LocalMember, deadline: Instant) -> anyhow::Res
         .keys()
         .filter_map(|name| Some(&survey.peers.get(name)?.address));
     let discovered = reached.filter(|address| client.peers.values().all(|peer| peer.address != **address));
-    evidence.views.extend(query(&client, discovered, deadline).await);
+    evidence.views.extend(query(&client, discovered, deadline).await?);
 
     let has_leader = survey
         .reports
@@ -195,20 +278,46 @@ async fn query(
     client: &recovery::LocalMember,
     addresses: impl Iterator<Item = &String>,
     deadline: Instant,
-) -> Vec<View> {
+) -> anyhow::Result<Vec<View>> {
     let views = addresses.map(async |address| {
         let answer = timeout_at(deadline, client.query(address, "diagnosis", Bytes::new())).await;
-        serde_json::from_slice(&answer.ok()?.ok()?).ok()
+        let view = serde_json::from_slice::<View>(&answer.ok()?.ok()?);
+        Some(view.with_context(|| unparsable(address)))
     });
     join_all(views).await.into_iter().flatten().collect()
 }
 
-async fn through_client_port(flags: &ClusterFlags, deadline: Instant) -> anyhow::Result<Evidence> {
-    let mut evidence = Evidence::default();
+/// Parses the views that were fetched through one endpoint.
+pub(crate) fn views_in(answer: &Answer) -> anyhow::Result<Vec<View>> {
+    let views: Result<Vec<View>, _> = answer.views.iter().map(View::deserialize).collect();
+    views.with_context(|| unparsable(&answer.endpoint))
+}
+
+fn unparsable(source: &str) -> String {
+    format!(
+        "cannot parse the status report from {source} (check that this command and the members have the same release)"
+    )
+}
+
+async fn through_client_port(options: &Options, deadline: Instant) -> anyhow::Result<Evidence> {
+    let flags = options.cluster.clone();
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    let runtime = Handle::current();
+    // The search for a local member may have switched to its user, who cannot read the operator's credentials.
+    let ask = move || write_as_operator(|| runtime.block_on(diagnosis::ask(&flags, remaining)));
+    let answers = spawn_blocking(ask).await??;
+
+    let mut evidence = Evidence {
+        examined_from: Vec::from_iter(answers.iter().map(|answer| answer.endpoint.as_str())).join(", "),
+        selected_by: options
+            .client_flag
+            .or_else(selection::client_variable)
+            .unwrap_or("default"),
+        ..Evidence::default()
+    };
     let mut login_error = None;
-    for answer in
-        quorate_ctl::diagnosis::ask(flags, deadline.saturating_duration_since(Instant::now())).await?
-    {
+    for answer in answers {
+        evidence.views.extend(views_in(&answer)?);
         match answer.error {
             Some(error) if answer.views.is_empty() => {
                 evidence
@@ -217,12 +326,6 @@ async fn through_client_port(flags: &ClusterFlags, deadline: Instant) -> anyhow:
             }
             error => login_error = login_error.or(error),
         }
-        evidence.views.extend(
-            answer
-                .views
-                .into_iter()
-                .filter_map(|view| serde_json::from_value(view).ok()),
-        );
     }
     ensure!(
         !evidence.views.is_empty(),
@@ -259,7 +362,10 @@ fn of_directory(unknown: UnknownSettings) -> anyhow::Result<Evidence> {
     );
     let report = read_report(path)?;
 
-    let mut evidence = Evidence::default();
+    let mut evidence = Evidence {
+        examined_from: path.display().to_string(),
+        ..Evidence::default()
+    };
     evidence.survey.reports.insert(report.name.clone(), report);
     evidence
         .notes

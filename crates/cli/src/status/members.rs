@@ -3,7 +3,7 @@
 //! Rows are matched by name, because a member that has lost its data has no ID, or has two while it is replaced.
 
 use super::evidence::Evidence;
-use super::view::{View, ViewMember};
+use super::view::{Member as ViewMember, View};
 use quorate::recovery::{Activity, Condition, Data, MemberReport, Slot, SourceId};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -39,11 +39,24 @@ pub(super) fn list(evidence: &Evidence) -> Vec<Member> {
         .flat_map(|view| &view.members)
         .map(|member| &member.name);
     let mut names = BTreeSet::from_iter(in_view.chain(evidence.survey.reports.keys()));
-    // A working cluster knows its membership better than the settings, which may list removed members.
-    if !evidence.views.iter().any(View::accepts_writes) {
-        names.extend(evidence.survey.peers.keys());
-    }
+    let is_working = evidence.views.iter().any(View::accepts_writes);
+    let listed = evidence.survey.peers.keys();
+    names.extend(listed.filter(|name| !is_working || is_expected(evidence, name)));
     names.into_iter().map(|name| describe(evidence, name)).collect()
+}
+
+/// True if most serving members have `name` in their members file, whether or not it has joined. A single outdated
+/// file, or the initial settings of an unmanaged member, may still list a removed member.
+fn is_expected(evidence: &Evidence, name: &str) -> bool {
+    let serving = || {
+        evidence
+            .survey
+            .reports
+            .values()
+            .filter(|report| report.activity == Activity::Serving)
+    };
+    let listing = serving().filter(|report| report.is_managed && report.peers.contains_key(name));
+    2 * listing.count() > serving().count()
 }
 
 /// Returns the reason why the survey could not reach a member, unless that is only its release.

@@ -13,8 +13,9 @@ mod members;
 mod problems;
 mod report;
 mod text;
-mod view;
 mod warnings;
+
+pub(crate) use evidence::views_in;
 
 use crate::local_member;
 use crate::privileges::write_as_operator;
@@ -22,7 +23,8 @@ use crate::snapshot::Output;
 use anyhow::Context;
 use clap::Args;
 use quorate_ctl::{ClusterFlags, output};
-use report::Report;
+use quorate_server::view;
+use report::{Report, State};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -33,8 +35,8 @@ Examples:
   quorate status --endpoints https://10.0.0.1:2379 --cacert ca.pem --user root -w json
 
 On a member's machine, the command needs no credentials and works without a
-quorum. Elsewhere, or with --endpoints or --credentials, it uses the
-client port.
+quorum. It uses the client port elsewhere, with --endpoints or --credentials,
+or if their environment variables name another cluster.
 
 Exit codes:
   0  the cluster is healthy
@@ -61,17 +63,16 @@ pub(crate) struct Options {
     bundle: Option<PathBuf>,
     #[command(flatten, next_help_heading = "Remote access")]
     cluster: ClusterFlags,
-    /// True if `--endpoints` or `--credentials` is on the command line. Their variables do not count, because they are
-    /// often set on members.
+    /// The flag on the command line that selects the client port, if there is one.
     #[arg(skip)]
-    pub(crate) has_endpoints: bool,
+    pub(crate) client_flag: Option<&'static str>,
 }
 
 /// Prints the status, and returns the exit code that summarizes it.
 ///
 /// # Errors
 ///
-/// Fails if no member can be examined, or if the bundle cannot be written.
+/// Fails if no member can be examined, if a report cannot be parsed, or if the bundle cannot be written.
 pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Runtime::new().context("cannot start the asynchronous runtime")?;
     let evidence = runtime.block_on(evidence::collect(options));
@@ -80,6 +81,10 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     let evidence = evidence?;
 
     let report = Report::new(&evidence);
+    // In any other state, the report explains a second cluster, such as the remains of a recovered one.
+    if report.state == State::Healthy {
+        evidence.check_one_cluster()?;
+    }
     output::print_if_read(&match options.output {
         Output::Text => text::render(&report),
         Output::Json => format!("{}\n", serde_json::to_string_pretty(&report)?),

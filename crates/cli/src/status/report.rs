@@ -3,10 +3,10 @@
 use super::evidence::Evidence;
 use super::members::{self, Member};
 use super::problems::{self, OUTAGES, Problem, absence};
-use super::view::{Migration, View};
+use super::view::{self, View};
 use super::warnings::{self, Warning};
 use quorate::health::{Cause, Effect};
-use quorate::recovery::Activity;
+use quorate::recovery::{Activity, MemberReport};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     pub(super) state: State,
+    pub(super) cluster: Cluster,
     pub(super) accepts_writes: Option<bool>,
     pub(super) failures_tolerated: Option<usize>,
     /// The advice for the most important problem.
@@ -36,6 +37,26 @@ pub(super) enum State {
     Degraded,
     Unavailable,
     SplitBrain,
+}
+
+/// The cluster that the report describes.
+#[derive(Debug, Serialize)]
+pub(super) struct Cluster {
+    pub(super) id: Option<String>,
+    pub(super) examined_from: String,
+    pub(super) selected_by: &'static str,
+}
+
+/// A [`view::Migration`], with the field names of this command's output.
+#[derive(Debug, Serialize)]
+pub(super) struct Migration {
+    stage: String,
+    source: String,
+    read_only: bool,
+    lag_revisions: Option<i64>,
+    diverged: bool,
+    write_limit: Option<u64>,
+    pub(super) summary: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -61,7 +82,7 @@ impl Report {
     pub(super) fn new(evidence: &Evidence) -> Self {
         let members = members::list(evidence);
         let accepts_writes = accepts_writes(evidence);
-        let problems = if accepts_writes.is_some() {
+        let mut problems = if accepts_writes.is_some() {
             problems::list(evidence, &members)
         } else {
             members
@@ -70,6 +91,7 @@ impl Report {
                 .map(|member| absence(evidence, member))
                 .collect()
         };
+        name_locked_out_clients(&mut problems, &evidence.views);
         let is_split = problems
             .iter()
             .any(|problem| problem.cause == Cause::SplitBrain.name());
@@ -88,7 +110,8 @@ impl Report {
         Self {
             state,
             accepts_writes: accepts_writes.map(|is_available| is_available && !is_read_only),
-            migration,
+            cluster: cluster(evidence),
+            migration: migration.map(Migration::from),
             failures_tolerated: working_view.and_then(|view| failures_tolerated(view, &members)),
             next_step: problems.first().map(|problem| problem.advice.clone()),
             problems,
@@ -100,12 +123,12 @@ impl Report {
         }
     }
 
-    /// Removes the replicator's problems and the details of warnings, which can name keys and users.
+    /// Removes the replicator's problems and the details of lockouts and warnings, which can name keys and users.
     pub(super) fn redacted(mut self) -> Self {
         for problem in self
             .problems
             .iter_mut()
-            .filter(|problem| problem.is_of_replicator())
+            .filter(|problem| problem.is_of_replicator() || problem.is_any_of(&[Cause::ClientLockedOut]))
         {
             problem.details.clear();
         }
@@ -125,6 +148,42 @@ impl State {
             Self::Unavailable => 4,
             Self::SplitBrain => 5,
         }
+    }
+}
+
+impl From<view::Migration> for Migration {
+    fn from(reported: view::Migration) -> Self {
+        Self {
+            stage: reported.stage,
+            source: reported.source,
+            read_only: reported.read_only,
+            lag_revisions: reported.lag_revisions,
+            diverged: reported.diverged,
+            write_limit: reported.write_limit,
+            summary: reported.summary,
+        }
+    }
+}
+
+fn cluster(evidence: &Evidence) -> Cluster {
+    let survey = &evidence.survey;
+    let on_disk = survey.reports.get(&survey.local).and_then(MemberReport::cluster);
+    let reported = evidence.views.iter().find_map(|view| view.cluster_id.clone());
+    Cluster {
+        id: reported.or(on_disk.map(|cluster| cluster.to_string())),
+        examined_from: quorate_tls::without_secrets(&evidence.examined_from).into_owned(),
+        selected_by: evidence.selected_by,
+    }
+}
+
+/// Lists the clients once, below the last member that refuses any. The findings are public, and only count them.
+fn name_locked_out_clients(problems: &mut [Problem], views: &[View]) {
+    let clients = BTreeSet::from_iter(views.iter().flat_map(|view| &view.security.locked_out));
+    if let Some(last) = problems
+        .iter_mut()
+        .rfind(|problem| problem.is_any_of(&[Cause::ClientLockedOut]))
+    {
+        last.details.extend(clients.into_iter().cloned());
     }
 }
 
@@ -182,11 +241,26 @@ fn notes(evidence: &Evidence, members: &[Member], problems: &[Problem]) -> Vec<S
             source.id
         ));
     }
+    notes.extend(missing_since_recovery(evidence));
     // During an outage, a waiting member would only repeat the next step.
     if !problems.iter().any(|problem| problem.is_any_of(&OUTAGES)) {
         notes.extend(members.iter().filter_map(|member| member.waiting_reason.clone()));
     }
     notes
+}
+
+/// This is not a problem, because an unmanaged cluster has no list that says whether those members are still wanted.
+fn missing_since_recovery(evidence: &Evidence) -> Option<String> {
+    let mut reports = evidence.survey.reports.values();
+    let report = reports.find(|report| {
+        report.activity == Activity::Serving && report.peers.len() < report.former_addresses().len()
+    })?;
+    let former = report.former_addresses().into_iter().map(String::as_str);
+    let missing = former.filter(|address| report.peers.values().all(|peer| peer.address != *address));
+    Some(format!(
+        "The cluster has fewer members than before its recovery. Those at {} are no longer part of it",
+        Vec::from_iter(missing).join(", ")
+    ))
 }
 
 fn backup(evidence: &Evidence) -> Backup {
@@ -228,6 +302,7 @@ mod tests {
         let members = ["a", "b", "c"].map(|name| json!({"id": name, "name": name, "state": "well"}));
         serde_json::from_value(json!({
             "id": id, "hasQuorum": true, "failuresTolerated": 1, "members": members, "findings": findings,
+            "state": "well",
             "replication": {"a": {"role": "leader"}, "b": {"role": "follower"}, "c": {"role": "follower"}},
         }))
         .unwrap()
@@ -297,7 +372,8 @@ mod tests {
     #[test]
     fn replica_is_healthy_but_accepts_no_writes() {
         let mut replica = view("a", &json!([]));
-        replica.migration = serde_json::from_value(json!({"readOnly": true, "lagRevisions": 3})).unwrap();
+        replica.verdict.migration =
+            serde_json::from_value(json!({"readOnly": true, "lagRevisions": 3})).unwrap();
         let report = Report::new(&Evidence {
             views: vec![replica],
             ..Evidence::default()
@@ -321,7 +397,7 @@ mod tests {
         assert_eq!(report.state, State::Degraded);
         assert_eq!(report.problems[0].details, ["key /private differs"]);
         assert!(
-            !json!([report.redacted(), evidence.views])
+            !json!([report.redacted(), crate::status::bundle::views(&evidence)])
                 .to_string()
                 .contains("/private")
         );

@@ -2,7 +2,7 @@
 
 use super::members::{DataSummary, Member};
 use super::problems::Problem;
-use super::report::{Backup, Certificate, Report, State};
+use super::report::{Backup, Certificate, Cluster, Report, State};
 use super::warnings::Warning;
 use comfy_table::{Table, presets};
 use quorate::health::{Size, Span};
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 pub(super) fn render(report: &Report) -> String {
-    let mut lines = vec![headline(report), String::new()];
+    let mut lines = vec![headline(report), cluster(&report.cluster), String::new()];
     lines.extend(table(report));
     lines.push(String::new());
     lines.push(format!("Continuous backup: {}", backup(&report.backup)));
@@ -56,6 +56,15 @@ fn headline(report: &Report) -> String {
         }
         State::Unknown => "Unknown: no member could be asked whether the cluster accepts writes.".to_owned(),
     }
+}
+
+fn cluster(cluster: &Cluster) -> String {
+    format!(
+        "Cluster: {}, examined from {}, selected by {}",
+        cluster.id.as_deref().unwrap_or("unknown ID"),
+        cluster.examined_from,
+        cluster.selected_by
+    )
 }
 
 fn table(report: &Report) -> Vec<String> {

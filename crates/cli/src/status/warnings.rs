@@ -1,6 +1,7 @@
 //! Merges the members' security warnings. Unlike problems, they affect neither the state nor the exit code.
 
 use super::view::View;
+use quorate_tls::SecretStage;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -32,7 +33,29 @@ pub(super) fn list(views: &[View]) -> Vec<Warning> {
             }
         }
     }
+    warnings.extend(outdated_secrets(views));
     warnings
+}
+
+/// A member cannot know that its own file is outdated, so only a comparison finds it.
+fn outdated_secrets(views: &[View]) -> Option<Warning> {
+    // Each generation is first rotating, and then stable.
+    let progress = |view: &View| {
+        let stage: SecretStage = view.security.secret.as_ref()?.parse().ok()?;
+        Some((stage.generation, !stage.rotating))
+    };
+    let latest = views.iter().filter_map(progress).max()?;
+    let behind = views
+        .iter()
+        .filter(|view| progress(view).is_some_and(|own| own < latest));
+    let members = BTreeSet::from_iter(behind.filter_map(View::name).map(str::to_owned));
+    (!members.is_empty()).then(|| Warning {
+        cause: "secret_outdated".to_owned(),
+        members,
+        text: "the cluster file has an earlier version of the secret than on other members".to_owned(),
+        details: Vec::new(),
+        advice: "Copy the current cluster file to the member's machine.".to_owned(),
+    })
 }
 
 impl Warning {
@@ -50,7 +73,7 @@ impl Warning {
 mod tests {
     use crate::status::evidence::Evidence;
     use crate::status::report::Report;
-    use crate::status::text;
+    use crate::status::{bundle, text};
     use serde_json::json;
 
     fn evidence() -> Evidence {
@@ -61,7 +84,9 @@ mod tests {
                 "hasQuorum": true,
                 "members": members,
                 "warnings": [{"text": "it expires", "advice": "Renew it.", "details": ["alice"]}],
-                "security": {"clients": [{"user": "alice"}]},
+                "security": {"lockedOut": ["alice"]},
+                "state": "well",
+                "findings": [],
             });
             serde_json::from_value(view).unwrap()
         });
@@ -83,7 +108,7 @@ mod tests {
     #[test]
     fn user_names_are_not_bundled() {
         let evidence = evidence();
-        let bundled = json!([Report::new(&evidence).redacted(), evidence.views]).to_string();
+        let bundled = json!([Report::new(&evidence).redacted(), bundle::views(&evidence)]).to_string();
         assert!(bundled.contains("it expires"));
         assert!(!bundled.contains("alice"), "{bundled}");
     }

@@ -5,6 +5,7 @@
 //! - A connection that is not admitted stays open, so that the client receives the reason. Each of its requests is
 //!   checked again.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -59,7 +60,7 @@ impl CertificateCheck {
     ///
     /// # Errors
     /// `PermissionDenied` if the certificate is certainly not registered, and `Unavailable` if a retry may succeed.
-    pub(crate) async fn admit(&self) -> Result<(), Status> {
+    pub(crate) async fn admit(&self, peer: SocketAddr) -> Result<(), Status> {
         if self.node.is_witness() {
             return Err(Status::failed_precondition(WITNESS));
         }
@@ -73,7 +74,13 @@ impl CertificateCheck {
             return Ok(());
         }
         match confirmed {
-            Ok(Ok(())) => Err(Status::permission_denied(REVOKED)),
+            Ok(Ok(())) => {
+                if let Some((user, record)) = &self.registration {
+                    let log = &self.node.security_report.clients.refusals;
+                    log.unregistered(peer, user.as_str(), &record.serial);
+                }
+                Err(Status::permission_denied(REVOKED))
+            }
             Ok(Err(status)) => Err(status),
             Err(_elapsed) => Err(Status::unavailable(UNCONFIRMED)),
         }

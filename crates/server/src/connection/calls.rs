@@ -69,7 +69,7 @@ impl Calls {
             let admitted = async {
                 // The budget limits the number of requests that wait here.
                 let _charge = self.account.admit_page(PAGE_BYTES)?;
-                check.admit().await
+                check.admit(self.account.address()).await
             };
             let Err(status) = admitted.await else {
                 return self.answer(request).await;

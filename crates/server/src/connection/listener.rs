@@ -12,7 +12,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::OptionFuture;
 use hyper::server::conn::{http1, http2};
@@ -133,7 +133,8 @@ impl Common {
             Some(tls) if !self.settings.is_plain_served || self.speaks_tls(&stream).await => tls,
             _ => return self.converse(Stream::Plain(stream), account, None).await,
         };
-        let Some((stream, certificate)) = shake_hands(tls, stream, peer, &entered).await else {
+        let Some((stream, certificate)) = shake_hands(&self.settings, tls, stream, peer, &entered).await
+        else {
             return;
         };
         let allowlist = self.settings.allowlist.as_ref();
@@ -268,8 +269,9 @@ impl Common {
     }
 }
 
-/// Performs the TLS handshake once there is room for it, and logs a failure.
+/// Performs the TLS handshake once there is room for it, and records a failure.
 async fn shake_hands(
+    settings: &ListenerSettings,
     tls: &ClientTlsAcceptor,
     stream: TcpStream,
     peer: SocketAddr,
@@ -279,12 +281,15 @@ async fn shake_hands(
     let _permit = entered.handshake().await;
     match tls.enter(stream).await {
         Ok(shaken) => Some(shaken),
-        Err(error) if tls.is_due(Instant::now()) => {
-            tracing::warn!(%peer, %error, "rejected client connection: TLS handshake failed");
-            None
-        }
-        Err(error) => {
-            tracing::debug!(%peer, %error, "rejected client connection: TLS handshake failed");
+        Err(refusal) => {
+            let ListenerSettings {
+                clients, allowlist, ..
+            } = settings;
+            let known = refusal
+                .chain
+                .as_ref()
+                .and_then(|chain| clients.track_refusal(chain, peer, tls.acceptor(), allowlist.as_deref()));
+            clients.refusals.handshake(peer, &refusal, known);
             None
         }
     }

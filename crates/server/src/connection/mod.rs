@@ -10,4 +10,5 @@ mod first_request;
 mod http2_task;
 pub(crate) mod listener;
 mod metered;
+pub(crate) mod refusals;
 pub(crate) mod security;

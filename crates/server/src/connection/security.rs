@@ -9,13 +9,12 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate::managed::Managed;
 use quorate::timeouts::HANDSHAKE;
 use quorate::{AllowedPeers, PeerCredentials, PeerTls, TlsPolicy, TlsProtocol};
-use quorate_connections::LogThrottle;
-use quorate_tls::{Acceptor, CertificateWatch, Clients, HandshakeError, KeyPairFiles, Stream, TlsError};
+use quorate_tls::{Acceptor, CertificateWatch, Clients, KeyPairFiles, Refusal, Stream, TlsError};
 use thiserror::Error;
 use tokio::net::TcpStream;
 
@@ -342,25 +341,19 @@ fn certificate_hosts<'a>(urls: impl Iterator<Item = &'a Url>) -> Vec<String> {
 pub(crate) struct ClientTlsAcceptor {
     acceptor: Acceptor,
     timeout: Duration,
-    /// The throttle for log lines about failed handshakes.
-    throttle: LogThrottle,
 }
 
 impl ClientTlsAcceptor {
     pub(crate) fn new(acceptor: Acceptor, timeout: Duration) -> ClientTlsAcceptor {
-        ClientTlsAcceptor {
-            acceptor,
-            timeout,
-            throttle: LogThrottle::once_a_second(),
-        }
+        ClientTlsAcceptor { acceptor, timeout }
     }
 
     /// Performs the TLS handshake on a client's connection.
     pub(crate) async fn enter(
         &self,
         stream: TcpStream,
-    ) -> Result<(Stream, Option<CertificateWatch>), HandshakeError> {
-        self.acceptor.accept_watched(stream, self.timeout).await
+    ) -> Result<(Stream, Option<CertificateWatch>), Box<Refusal>> {
+        self.acceptor.accept_or_identify(stream, self.timeout).await
     }
 
     pub(crate) fn acceptor(&self) -> &Acceptor {
@@ -375,11 +368,6 @@ impl ClientTlsAcceptor {
     /// Reloads the certificates when their files change. Never returns.
     pub(crate) async fn keep_fresh(&self) {
         self.acceptor.keep_fresh().await;
-    }
-
-    /// True if a failed handshake may be logged as a warning now. Strangers must not be able to fill the log.
-    pub(crate) fn is_due(&self, now: Instant) -> bool {
-        self.throttle.is_due((), now)
     }
 }
 

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::health::{Cause, Verdict};
 use quorate::managed::is_standby;
 use quorate::{MemberKind, NodeId, Status};
 use serde_json::{Value, json};
@@ -16,6 +17,7 @@ use crate::migration::diagnosis::problems_for_peers;
 use crate::node::Node;
 use crate::pages::verdict;
 use crate::security_report::{self, Audience};
+use crate::view::{Replication, View};
 
 /// The name of the report on both ports.
 pub(super) const NAME: &str = "diagnosis";
@@ -37,7 +39,7 @@ pub(super) fn serve_queries(node: &Arc<Node>) {
 pub(super) async fn report(node: &Node, replicator_problems: Vec<String>, audience: Audience) -> Value {
     let has_quorum = confirm_quorum(node).await;
     // After that read, the local state includes every acknowledged revocation.
-    let security = security_report::report(node, audience).await;
+    let security = security_report::report(node, audience);
     let raft = node.raft();
     let roles = raft.configuration.members().into_iter().map(|id| {
         let lag = if raft.leader == Some(id) {
@@ -45,19 +47,29 @@ pub(super) async fn report(node: &Node, replicator_problems: Vec<String>, audien
         } else {
             lag(&raft, id)
         };
-        (hex(id.0), json!({"role": role(&raft, id), "lag": lag}))
+        let role = role(&raft, id).to_owned();
+        (hex(id.0), Replication { role, lag })
     });
     let certificates = node.replica().certificate_expiry().into_iter();
 
-    let mut report = verdict::json(node);
-    report["version"] = env!("CARGO_PKG_VERSION").into();
-    report["hasQuorum"] = has_quorum.into();
-    report["replication"] = roles.collect();
-    report["certificates"] = certificates.collect();
-    report["replicatorProblems"] = replicator_problems.into();
-    report["security"] = security;
-    report["warnings"] = json!(security_report::warnings(node, audience));
-    report
+    // The published verdict can be a second old, which would hide a lockout just after a restart.
+    let mut health = Verdict::clone(&node.replica().health());
+    health.findings.retain(|finding| {
+        finding.cause != Cause::ClientLockedOut || finding.member.is_some_and(|member| member != raft.id)
+    });
+    health.findings.extend(security_report::findings(node));
+
+    json!(View {
+        verdict: verdict::report(node, &health, audience),
+        version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+        has_quorum,
+        replication: roles.collect(),
+        certificates: certificates
+            .map(|(what, expires)| (what.to_owned(), expires))
+            .collect(),
+        replicator_problems,
+        security,
+    })
 }
 
 /// The verdict takes seconds to notice a failure, whereas a linearizable read tests the quorum right now.

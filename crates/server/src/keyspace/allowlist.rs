@@ -45,6 +45,10 @@ impl Allowlist {
         Self(registered)
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Registration> {
+        self.0.iter()
+    }
+
     pub(crate) fn contains(&self, registration: &Registration) -> bool {
         self.0.contains(registration)
     }

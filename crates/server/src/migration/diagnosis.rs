@@ -11,12 +11,12 @@ use quorate::NodeId;
 use quorate::health::{Cause, Effect, Finding};
 use quorate_kv::follow::Side;
 use quorate_kv::{AuthSwitch, Caller, Feature};
-use serde_json::{Value, json};
 
 use super::state::{Stage, State};
 use crate::background::beat::next_beat;
 use crate::node::Node;
 use crate::security_report::are_peers_verified;
+use crate::view;
 
 /// Keeps the migration's health findings up to date. Never returns.
 pub(crate) async fn report_findings(node: Arc<Node>) {
@@ -158,7 +158,7 @@ pub(crate) fn remarks(node: &Node) -> Vec<String> {
 }
 
 /// Returns the field `migration` of the verdict.
-pub(crate) fn json(node: &Node) -> Option<Value> {
+pub(crate) fn report(node: &Node) -> Option<view::Migration> {
     let state = known_state(node)?;
     let now = Instant::now();
     let stage = match state.stage() {
@@ -167,21 +167,25 @@ pub(crate) fn json(node: &Node) -> Option<Value> {
         Stage::Replicating => "replicating",
         Stage::Finished | Stage::Retired => "ended",
     };
-    Some(json!({
-        "stage": stage,
-        "source": state.source().to_string(),
-        "readOnly": state.is_fenced() || state.stage() == Stage::FirstLoad,
-        "lagRevisions": state.lag(now),
-        "diverged": state.is_diverged(),
-        "writeLimit": state.write_limit(now),
-        "summary": summary(&state, now),
-    }))
+    Some(view::Migration {
+        stage: stage.to_owned(),
+        source: state.source().to_string(),
+        read_only: state.is_fenced() || state.stage() == Stage::FirstLoad,
+        lag_revisions: state.lag(now),
+        diverged: state.is_diverged(),
+        write_limit: state.write_limit(now),
+        summary: summary(&state, now)?,
+    })
 }
 
 /// Returns the field `following` of the verdict, which keeps the form that it had before there was `migration`.
-pub(crate) fn following_json(node: &Node) -> Option<Value> {
+pub(crate) fn following(node: &Node) -> Option<view::Following> {
     let state = known_state(node).filter(|state| state.stage().needs_replicator())?;
-    Some(json!({"closed": state.is_fenced(), "lag": lag_gauge(node), "failing": is_failing(node)}))
+    Some(view::Following {
+        closed: state.is_fenced(),
+        lag: lag_gauge(node),
+        failing: is_failing(node),
+    })
 }
 
 /// Returns the last measured lag in revisions, or 0 without a migration.

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use quorate::NodeId;
 use quorate::health::{Cause, Finding, MemberHealth, Verdict};
 use quorate_etcd_api::etcdserverpb::RangeRequest;
 use serde_json::{Value, json};
@@ -14,6 +15,7 @@ use tonic::{Response, Status};
 use crate::migration::diagnosis;
 use crate::node::Node;
 use crate::security_report::{self, Audience};
+use crate::view;
 
 /// The troubles, in one line, if writes through this member fail.
 pub(crate) fn obstacle(node: &Node) -> Option<String> {
@@ -183,51 +185,51 @@ pub(super) fn troubles(node: &Node, verdict: &Verdict) -> Vec<String> {
         .collect()
 }
 
-/// The whole verdict.
+/// The whole verdict, for callers without a login.
 pub(crate) fn json(node: &Node) -> Value {
-    let verdict = node.replica().health();
-    let hex = |id: quorate::NodeId| format!("{:x}", id.0);
-    let finding = |finding: &Finding| {
-        json!({
-            "member": finding.member.map(hex),
-            "cause": finding.cause.name(),
-            "effect": finding.effect.name(),
-            "text": finding.describe(|id| node.label_of(id)),
-            "advice": finding.cause.server_advice(),
-        })
+    json!(report(node, &node.replica().health(), Audience::Public))
+}
+
+/// Describes a verdict of this member.
+pub(crate) fn report(node: &Node, verdict: &Verdict, audience: Audience) -> view::Verdict {
+    let hex = |id: NodeId| format!("{:x}", id.0);
+    let finding = |finding: &Finding| view::Finding {
+        member: finding.member.map(hex),
+        cause: finding.cause.name().to_owned(),
+        effect: finding.effect.name().to_owned(),
+        text: finding.describe(|id| node.label_of(id)),
+        advice: finding.cause.server_advice().to_owned(),
     };
-    let member = |(id, member): (&quorate::NodeId, &MemberHealth)| {
+    let member = |(id, member): (&NodeId, &MemberHealth)| {
         let seconds = |time: Duration| member.has_report.then_some(time.as_secs_f64());
-        json!({
-            "id": hex(*id),
-            "name": node.name_of(*id),
-            "state": member.state.name(),
-            "uptime": seconds(member.uptime),
-            "diskWait": seconds(member.disk_wait),
-            "sync": seconds(member.sync),
-            "disk": member.disk_space.map(|disk| json!({
-                "freeBytes": disk.free_bytes,
-                "totalBytes": disk.total_bytes,
-                "dataBytes": disk.data_bytes,
-                "isDataNegligible": disk.is_data_negligible(),
-            })),
-            "commitWait": seconds(member.commit_wait),
-        })
+        view::Member {
+            id: hex(*id),
+            name: node.name_of(*id),
+            state: member.state.name().to_owned(),
+            uptime: seconds(member.uptime),
+            disk_wait: seconds(member.disk_wait),
+            sync: seconds(member.sync),
+            disk: member.disk_space.map(|disk| view::Disk {
+                free_bytes: disk.free_bytes,
+                total_bytes: disk.total_bytes,
+                data_bytes: disk.data_bytes,
+                is_data_negligible: disk.is_data_negligible(),
+            }),
+            commit_wait: seconds(member.commit_wait),
+        }
     };
-    let mut page = json!({
-        "id": hex(verdict.node),
-        "state": verdict.state.name(),
-        "failuresTolerated": verdict.failures_tolerated(&node.raft().configuration),
-        "backupLag": verdict.backup_lag.map(|lag| lag.as_secs_f64()),
-        "following": diagnosis::following_json(node),
-        "findings": verdict.findings.iter().map(finding).collect::<Value>(),
-        "warnings": security_report::warnings(node, Audience::Public),
-        "members": verdict.members.iter().map(member).collect::<Value>(),
-    });
-    if let Some(migration) = diagnosis::json(node) {
-        page["migration"] = migration;
+    view::Verdict {
+        id: Some(hex(verdict.node)),
+        cluster_id: Some(format!("{:016x}", node.identity().cluster_id)),
+        state: verdict.state.name().to_owned(),
+        failures_tolerated: Some(verdict.failures_tolerated(&node.raft().configuration)),
+        backup_lag: verdict.backup_lag.map(|lag| lag.as_secs_f64()),
+        following: diagnosis::following(node),
+        migration: diagnosis::report(node),
+        findings: verdict.findings.iter().map(finding).collect(),
+        warnings: security_report::warnings(node, audience),
+        members: verdict.members.iter().map(member).collect(),
     }
-    page
 }
 
 /// The metadata with which a client asks for [`unless_login_outage`], and which marks its error.

@@ -2,14 +2,18 @@
 //!
 //! - Warnings are not health findings. They change no health state, probe or exit code, so a cluster that is insecure
 //!   by choice stays healthy, and a rolling restart can wait for health in the middle of a transition.
+//! - An active client that cannot connect makes the cluster unusable, so that is a health finding.
 //! - Each member reports only on itself. `quorate status` and the dashboard combine the reports.
 //! - User names, client addresses and file paths go only to callers who have full access to the cluster.
 
 mod certificates;
 mod exposure;
+mod file;
 mod in_use;
+mod lockouts;
 mod recent;
 mod tracker;
+mod unobserved;
 mod warnings;
 
 use std::sync::{Arc, OnceLock};
@@ -18,8 +22,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_kv::{AuthSwitch, Caller};
 use quorate_tls::Acceptor;
-use serde_json::{Value, json};
 
+pub(crate) use lockouts::findings;
 pub(crate) use tracker::ClientTracker;
 pub(crate) use warnings::CAUSES;
 
@@ -28,16 +32,20 @@ use crate::connection::security::ClientTlsAcceptor;
 use crate::node::Node;
 use crate::translate::int64;
 use crate::usage::unix_time;
+use crate::view::{Security, Warning};
 use certificates::UsedCertificate;
 use exposure::Exposure;
-use warnings::{Facts, Warning};
+use unobserved::Unobserved;
+use warnings::Facts;
 
 /// The state behind a member's security warnings.
 #[derive(Default)]
 pub(crate) struct SecurityState {
     pub(crate) clients: Arc<ClientTracker>,
     listeners: OnceLock<Listeners>,
-    /// Cached, because the health endpoints must not wait for the state machine.
+    /// `None` without a cluster secret, and until a member without a record of its clients has caught up.
+    unobserved: Mutex<Option<Unobserved>>,
+    /// Cached, because requests to the health endpoints must not cause signature checks.
     expiring: Mutex<Vec<UsedCertificate>>,
 }
 
@@ -78,7 +86,8 @@ impl Audience {
     }
 }
 
-/// Logs the startup warnings, and returns the task that keeps the warnings current. The task never finishes.
+/// Restores the record of clients and logs the startup warnings. Returns the task that keeps both current, which never
+/// finishes.
 pub(crate) fn start(
     node: &Arc<Node>,
     client_tls: Option<Arc<ClientTlsAcceptor>>,
@@ -94,13 +103,25 @@ pub(crate) fn start(
     }
     let mut logged = log_new_gaps(node, &[]);
 
+    let directory = node
+        .replica()
+        .directory()
+        .expect("a server's replica has a data directory");
+    file::load(&node.security_report, &directory);
+
     let node = Arc::clone(node);
     async move {
-        loop {
-            next_beat(REFRESH_INTERVAL).await;
-            // The authentication state is unknown until the member has caught up, and can change at any time.
-            logged = log_new_gaps(&node, &logged);
-            refresh_expiring(&node).await;
+        let keep_current = async {
+            loop {
+                next_beat(REFRESH_INTERVAL).await;
+                // The authentication state is unknown until the member has caught up, and can change at any time.
+                logged = log_new_gaps(&node, &logged);
+                refresh(&node);
+            }
+        };
+        tokio::select! {
+            () = keep_current => {}
+            () = file::keep_saved(&node.security_report, directory) => {}
         }
     }
 }
@@ -117,24 +138,38 @@ pub(crate) fn warnings(node: &Node, audience: Audience) -> Vec<Warning> {
 }
 
 /// Returns the stage of the member's cluster secret and the client certificates in use. Also updates the warnings.
-pub(crate) async fn report(node: &Node, audience: Audience) -> Value {
-    let clients = in_use::certificates(node, |_| true).await;
-    let expiring = clients.iter().filter(|used| used.certificate.is_expiring(now()));
-    *node.security_report.expiring.lock() = expiring.cloned().collect();
+pub(crate) fn report(node: &Node, audience: Audience) -> Security {
+    refresh(node);
+    let clients = Vec::from_iter(
+        trusted_in_use(node, |_| true)
+            .iter()
+            .map(UsedCertificate::to_view),
+    );
 
     let is_permitted = audience == Audience::Administrator;
     let stage = acceptor(node).and_then(Acceptor::secret_stage);
     let recent = node.security_report.clients.plaintext(now());
     let connected = recent.into_iter().filter(|(_, connections)| *connections > 0);
-    let plaintext = Vec::from_iter(connected.map(|(address, _)| address));
-    json!({
-        "secret": stage.map(|stage| stage.to_string()),
-        "secretProblem": acceptor(node).and_then(Acceptor::secret_problem).filter(|_| is_permitted),
-        "allowsPlaintext": allows_plaintext(node),
-        "clients": (is_permitted || clients.is_empty()).then_some(clients),
-        "plaintextClients": (is_permitted || plaintext.is_empty()).then_some(plaintext),
-        "isTruncated": node.security_report.clients.is_truncated(),
-    })
+    let plaintext = Vec::from_iter(connected.map(|(address, _)| address.to_string()));
+    let mut report = Security {
+        secret: stage.map(|stage| stage.to_string()),
+        allows_plaintext: allows_plaintext(node),
+        clients: (is_permitted || clients.is_empty()).then_some(clients),
+        plaintext_clients: (is_permitted || plaintext.is_empty()).then_some(plaintext),
+        is_truncated: node.security_report.clients.is_truncated(),
+        ..Security::default()
+    };
+    if is_permitted {
+        report.secret_problem = acceptor(node).and_then(Acceptor::secret_problem);
+        report.locked_out = warnings::abridged(lockouts::descriptions(node).into_iter());
+    }
+    if let Some(stage) = stage.filter(|stage| stage.rotating && !node.is_witness()) {
+        match unobserved_users(node, stage.generation).filter(|users| is_permitted || users.is_empty()) {
+            Some(users) => report.unobserved_users = users,
+            None => report.is_truncated = true,
+        }
+    }
+    report
 }
 
 /// True if every caller on the peer port has presented a trusted certificate.
@@ -142,15 +177,34 @@ pub(crate) fn are_peers_verified(node: &Node) -> bool {
     exposure::verifies_peers(node.config()) && !node.replica().peer_dialer().allows_plaintext()
 }
 
-async fn refresh_expiring(node: &Node) {
+fn refresh(node: &Node) {
     let state = &node.security_report;
     let now = now();
-    let expiring = if state.clients.has_expiring(now) {
-        in_use::certificates(node, |certificate| certificate.is_expiring(now)).await
-    } else {
-        Vec::new()
-    };
-    *state.expiring.lock() = expiring;
+    *state.expiring.lock() = trusted_in_use(node, |used| used.certificate.is_expiring(now));
+    node.replica().set_findings("clients", findings(node));
+
+    let mut unobserved = state.unobserved.lock();
+    if unobserved.is_none()
+        && node.config().cluster_secret().is_some()
+        && let Some(registered) = in_use::registered(node)
+    {
+        *unobserved = Some(Unobserved::new(&registered, node.admin_certificate.as_ref(), now));
+        state.clients.changed.notify_one();
+    }
+}
+
+fn trusted_in_use(node: &Node, is_wanted: impl Fn(&UsedCertificate) -> bool) -> Vec<UsedCertificate> {
+    in_use::certificates(node, is_wanted)
+        .into_iter()
+        .filter_map(|(used, standing)| (!standing.is_untrusted).then_some(used))
+        .collect()
+}
+
+/// Returns `None` if the member has not caught up yet.
+fn unobserved_users(node: &Node, generation: u32) -> Option<Vec<String>> {
+    let registered = in_use::registered(node)?;
+    let unobserved = node.security_report.unobserved.lock();
+    Some(unobserved.as_ref()?.users(&registered, generation, now()))
 }
 
 fn facts(node: &Node) -> Facts {

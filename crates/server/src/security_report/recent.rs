@@ -53,6 +53,16 @@ impl<K: Ord + Clone, V> RecentClients<K, V> {
         }
     }
 
+    /// Records a client without counting a connection.
+    pub(super) fn note(&mut self, key: K, latest: V, last_seen: i64) {
+        let key = self.connect(key, latest, last_seen);
+        self.disconnect(key.as_ref(), last_seen);
+    }
+
+    pub(super) fn get(&self, key: &K) -> Option<&Entry<V>> {
+        self.entries.get(key)
+    }
+
     /// Removes the disconnected clients that match.
     pub(super) fn forget(&mut self, is_obsolete: impl Fn(&K, &Entry<V>) -> bool) {
         self.entries

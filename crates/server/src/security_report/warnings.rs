@@ -4,9 +4,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use quorate::health::Span;
-use serde::Serialize;
 
 use super::certificates::UsedCertificate;
+use crate::view::Warning;
 
 /// What a member knows about its own security.
 #[derive(Default)]
@@ -21,18 +21,6 @@ pub(super) struct Facts {
     /// The reason why it ignores its cluster file.
     pub(super) secret_problem: Option<String>,
     pub(super) expiring: Vec<UsedCertificate>,
-}
-
-/// A security warning about one member.
-#[derive(Debug, Serialize)]
-pub(crate) struct Warning {
-    pub(crate) cause: &'static str,
-    /// Does not name the member, so that equal warnings of several members can be merged.
-    pub(super) text: String,
-    pub(super) advice: &'static str,
-    /// The only field that may contain user names, client addresses or file paths.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) details: Vec<String>,
 }
 
 impl Facts {
@@ -58,9 +46,9 @@ impl Facts {
             "Renew the certificate, and make sure that the client reconnects with the new one."
         };
         Some(Warning {
-            cause: CLIENT_CERTIFICATE_EXPIRING,
+            cause: CLIENT_CERTIFICATE_EXPIRING.to_owned(),
             text: "a client certificate that is in use expires soon or has expired".to_owned(),
-            advice,
+            advice: advice.to_owned(),
             details: abridged(expiring.into_iter().map(|used| describe_expiry(used, now))),
         })
     }
@@ -78,11 +66,11 @@ impl Facts {
                 _ => format!("a client at {address} is connected in plaintext"),
             });
         Warning {
-            cause: PLAINTEXT_ALLOWED,
+            cause: PLAINTEXT_ALLOWED.to_owned(),
             text: "the move to TLS is unfinished, so plaintext connections are still accepted".to_owned(),
             advice: "Move all members and clients to TLS first. Then restart the members one at a time without \
                      --allow-plaintext. With a cluster file, the first such restart enables authentication on \
-                     all members.",
+                     all members.".to_owned(),
             details: abridged(peers.chain(clients)),
         }
     }
@@ -94,29 +82,32 @@ pub(super) fn insecure(gaps: &[&str]) -> Option<Warning> {
         (last, others) => format!("{} or {last}", others.join(", ")),
     };
     Some(Warning {
-        cause: INSECURE,
+        cause: INSECURE.to_owned(),
         text: format!("other machines can connect without {missing}"),
         advice: "Secure the cluster with `quorate init` (see `quorate docs deployment`), or with your own \
-                 certificates (see `quorate docs security`).",
+                 certificates (see `quorate docs security`)."
+            .to_owned(),
         details: Vec::new(),
     })
 }
 
 fn ignored_secret(problem: String) -> Warning {
     Warning {
-        cause: SECRET_IGNORED,
+        cause: SECRET_IGNORED.to_owned(),
         text: "the cluster file was rejected, so the previously loaded secret remains in use".to_owned(),
-        advice: "Copy the correct cluster file to the member's machine before the member restarts.",
+        advice: "Copy the correct cluster file to the member's machine before the member restarts."
+            .to_owned(),
         details: vec![problem],
     }
 }
 
 fn unfinished_rotation() -> Warning {
     Warning {
-        cause: ROTATION_UNFINISHED,
+        cause: ROTATION_UNFINISHED.to_owned(),
         text: "the rotation of the cluster secret is unfinished, so the old secret is still valid".to_owned(),
         advice: "Copy the cluster file to all machines and reissue the clients' credentials. Then run \
-                 `quorate secret retire`, and copy the file again.",
+                 `quorate secret retire`, and copy the file again."
+            .to_owned(),
         details: Vec::new(),
     }
 }
@@ -129,13 +120,10 @@ fn describe_expiry(used: &UsedCertificate, now: i64) -> String {
     } else {
         format!("expires in {distance}")
     };
-    format!(
-        "the certificate of {:?} {when} (serial {}, used from {})",
-        certificate.user, certificate.serial, used.address
-    )
+    used.describe(&when)
 }
 
-fn abridged(mut lines: impl Iterator<Item = String>) -> Vec<String> {
+pub(super) fn abridged(mut lines: impl Iterator<Item = String>) -> Vec<String> {
     let mut shown = Vec::from_iter(lines.by_ref().take(MAX_DETAILS));
     let omitted = lines.count();
     if omitted > 0 {
@@ -182,7 +170,7 @@ mod tests {
         };
         let warnings = facts.warnings(0);
         assert_eq!(
-            Vec::from_iter(warnings.iter().map(|warning| warning.cause)),
+            Vec::from_iter(warnings.iter().map(|warning| warning.cause.as_str())),
             CAUSES
         );
         for private in ["alice", "10.0.0.7", "10.0.0.8", "/etc"] {

@@ -5,16 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::NodeId;
-use quorate::health::{Cause, Effect, Finding};
+use quorate::health::{Cause, Effect, Finding, unusable_files};
+use quorate_auth::TokenKind;
 use quorate_kv::{Alarm, AlarmKind, MemberId};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
+use crate::auth::Tokens;
 use crate::background::beat::next_beat;
 use crate::background::space::refresh_disk_figures;
 use crate::connection::security::ClientTlsAcceptor;
 use crate::node::Node;
 use crate::pages::verdict;
+use crate::threads::blocking;
 use crate::translate::{alarm_name, int64};
 use crate::usage::unix_time;
 
@@ -51,9 +54,33 @@ pub(super) async fn follow_certificates(node: Arc<Node>, acceptor: Arc<ClientTls
             validity.certificate,
             Effect::NotServing,
         );
-        let findings = shown.into_iter().chain(authority).collect();
+        let files = unusable_files(own, "TLS files for clients", acceptor.acceptor().file_problem());
+        let findings = shown.into_iter().chain(authority).chain(files).collect();
         node.replica().set_findings("certificates", findings);
         next_beat(LOOK_EVERY).await;
+    }
+}
+
+/// Reports JWT keys that would fail at the next start. The member loads them only once.
+pub(super) async fn follow_token_keys(node: Arc<Node>) {
+    let TokenKind::Jwt(jwt) = &node.config().auth.tokens else {
+        return;
+    };
+    // A pipe can be read only once.
+    if !jwt
+        .private_key
+        .iter()
+        .chain(&jwt.public_key)
+        .all(|path| path.is_file())
+    {
+        return;
+    }
+    loop {
+        next_beat(LOAD_KEYS_EVERY).await;
+        let config = node.config().auth.clone();
+        let problem = blocking(move || Tokens::load(&config).err().map(|error| error.to_string())).await;
+        let findings = unusable_files(node.replica().node(), "JWT keys", problem);
+        node.replica().set_findings("token keys", findings);
     }
 }
 
@@ -110,6 +137,7 @@ fn low_space(node: &Node) -> Option<Finding> {
 }
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
+const LOAD_KEYS_EVERY: Duration = Duration::from_secs(5);
 const ALMOST_FULL_PERCENT: u128 = 80;
 
 #[cfg(test)]
