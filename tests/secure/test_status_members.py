@@ -1,0 +1,122 @@
+"""A cluster is healthy only if all of its members have joined and could restart."""
+
+import os
+import secrets
+import subprocess
+
+import pytest
+from secure_cluster import SecureCluster, member_line
+from secure_procedures import configure_own_authority
+from status_checks import (
+    DEGRADED,
+    HEALTHY,
+    wait_for_problem,
+    wait_for_status,
+    wait_until_healthy,
+)
+
+
+@pytest.mark.quick
+def test_cluster_with_a_witness_is_healthy(secure: SecureCluster) -> None:
+    a, b, c = secure.enlist("abc")
+    secure.run("init", member_line(a), member_line(b), member_line(c), "witness")
+    secure.distribute()
+    secure.start_all()
+    for flags in (["--data-dir", str(a.data)], ["--data-dir", str(c.data)], ["--credentials", "admin"]):
+
+        def shows_witness(flags: list[str] = flags) -> bool:
+            witness = wait_for_status(secure, HEALTHY, *flags)["members"][-1]
+            return (witness["role"], witness["state"]) == ("witness", "healthy")
+
+        secure.wait("the witness", shows_witness)
+
+
+def test_members_that_have_not_rejoined_after_a_recovery_are_problems(secure: SecureCluster) -> None:
+    a, b, c = secure.bootstrap()
+    b.destroy()
+    c.destroy()
+    secure.wait("quorum loss", lambda: "no_majority" in a.probe("/metrics")[1])
+    secure.retry("recover", "--data-dir", a.data, "--yes")
+    status = wait_for_status(secure, DEGRADED, "--data-dir", a.data)
+    assert [member["name"] for member in status["members"] if member["state"] == "unreachable"] == ["b", "c"]
+    wait_for_problem(secure, a, "list_differs")
+
+    secure.start(b)
+    secure.start(c)
+    assert len(wait_until_healthy(secure, a)["members"]) == 3
+
+
+def test_stale_cluster_file_is_attributed_to_the_leader(secure: SecureCluster) -> None:
+    # The priority undoes a spontaneous election.
+    nodes = secure.prepare()
+    nodes[0].flags += ["--leader-priority", "1"]
+    secure.start_all()
+    secure.settle()
+    a, b, c = nodes
+    secure.wait("the preferred leader", lambda: secure.leader() is a)
+    secure.retry("secret", "rotate")
+    added = f"{member_line(c)}\n{member_line(secure.add('d'))}"
+    secure.file.write_text(secure.file.read_text().replace(member_line(c), added))
+    secure.distribute(b, c)
+
+    secure.wait("the leader's name", lambda: wait_for_problem(secure, b, "list_differs")["member"] == "a")
+
+    def outdated() -> list[list[str]]:
+        warnings = wait_for_status(secure, DEGRADED, "--data-dir", b.data)["warnings"]
+        return [warning["members"] for warning in warnings if warning["cause"] == "secret_outdated"]
+
+    assert secure.wait("the warning", outdated) == [["a"]]
+
+
+def test_files_that_would_fail_at_a_restart_are_problems(secure: SecureCluster) -> None:
+    (a,) = secure.enlist("a")
+    configure_own_authority(secure)
+    for flag, name in (("--key-file", "client.key"), ("--peer-key-file", "peer.key")):
+        (a.folder / name).write_text((a.folder / "member.key").read_text())
+        a.flags[a.flags.index(flag) + 1] = str(a.folder / name)
+    for name in ("backup.key", "jwt.key"):
+        (a.folder / name).write_text(secrets.token_hex(32))
+    secure.backup_directory.mkdir()
+    a.flags += [f"--backup-url={secure.backup_directory}", f"--backup-key-file={a.folder}/backup.key"]
+    a.flags += [f"--auth-token=jwt,sign-method=HS256,priv-key={a.folder}/jwt.key"]
+    secure.start(a)
+    wait_until_healthy(secure, a)
+    remote = ["--endpoints", a.client_url, "--cacert=ca.pem", "--cert=admin/client.pem", "--key=admin/client-key.pem"]
+
+    for name in ("client.key", "peer.key", "backup.key", "jwt.key"):
+        file = a.folder / name
+        valid = file.read_text()
+        file.write_text("")
+        secure.wait("the metric", lambda: 'cause="cannot_restart"} 1' in a.probe("/metrics")[1])
+        assert any(name in problem["text"] for problem in wait_for_status(secure, DEGRADED, *remote)["problems"])
+        file.write_text(valid)
+        wait_until_healthy(secure, a)
+
+
+def test_unwritable_data_directory_is_a_problem(secure: SecureCluster) -> None:
+    (a,) = secure.prepare("a")
+    if os.geteuid() == 0:
+        a.wrapper = ["setpriv", "--bounding-set=-dac_override"]
+    secure.start(a)
+    wait_until_healthy(secure, a)
+    (a.data / "snapshots").chmod(0o500)
+    assert "snapshots" in wait_for_problem(secure, a, "cannot_restart")["text"]
+    (a.data / "snapshots").chmod(0o700)
+    wait_until_healthy(secure, a)
+
+
+def test_inode_exhaustion_is_a_problem(secure: SecureCluster, mount_namespace: list[str]) -> None:
+    (a,) = secure.prepare("a")
+    mount = 'mount -t tmpfs -o size=1g,nr_inodes=200,mode=700 quorate "$0" && exec "$@"'
+    a.wrapper = [*mount_namespace, "sh", "-c", mount, str(a.data)]
+    secure.start(a)
+    secure.settle()
+    assert a.process
+    a.wrapper = ["nsenter", f"--target={a.process.pid}", "--user", "--mount", "--preserve-credentials"]
+    wait_until_healthy(secure, a)
+
+    fillers = [a.data / f"filler-{number}" for number in range(200)]
+    subprocess.run([*a.wrapper, "touch", *fillers], capture_output=True, check=False)
+    assert "of 200 free" in wait_for_problem(secure, a, "inodes_low")["text"]
+    subprocess.run([*a.wrapper, "rm", "-f", *fillers], check=True)
+    wait_until_healthy(secure, a)
