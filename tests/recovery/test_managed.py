@@ -237,9 +237,10 @@ def test_repeated_duration_selects_no_second_target(deployment: Deployment, stag
     rerun = deployment.recover(a, *flags, code=None)
     assert rerun.code in (0, NEEDS_DECISION)
     assert rerun.json.get("plan", {}).get("action") != "rebuild"
-    if "TIMESTAMP" in rerun.text:
+    if "To complete that recovery" in rerun.text:
         # The command was killed before it had built the cluster.
         timestamp = (a.folder / "recover.log").read_text().split("the state at ")[1].split()[0]
+        assert timestamp in rerun.json["next_commands"][0]
         flags = ("--time", timestamp, "--yes", "-w", "json")
         deployment.recover(a, *flags)
     deployment.verify()

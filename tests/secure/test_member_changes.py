@@ -83,7 +83,7 @@ def test_total_loss_is_recovered_from_cluster_file_and_backup(secure: SecureClus
 
     (cluster_id,) = secure.writer.revisions
     secure.writer.kept_until[cluster_id] = revision
-    assert "credentials are restored too" in secure.run("recover", "--data-dir", nodes[-1].data, "--yes").text
+    assert 'users "app", "former", "root"' in secure.run("recover", "--data-dir", nodes[-1].data, "--yes").text
     secure.connect_as(secure.issue("root", directory="admin"))
     secure.verify()
     secure.call(client_of(nodes[0], valid), "kv/put", put_request("app/key"))

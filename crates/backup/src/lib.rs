@@ -18,6 +18,7 @@ pub mod export;
 mod file;
 mod format;
 pub mod import;
+mod latest_access;
 mod offline;
 mod position;
 mod remains;

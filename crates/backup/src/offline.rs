@@ -17,8 +17,8 @@ use quorate_etcd_api::etcdserverpb::RangeRequest;
 use quorate_etcd_api::mvccpb::KeyValue;
 use quorate_kv::follow::FollowEntry;
 use quorate_kv::{
-    Backup, BackupLimits, KeyRange, Keyspace, LogEntry, Member, MemberId, Projection, Range, RevisionBump,
-    Version,
+    AccessList, Backup, BackupLimits, KeyRange, Keyspace, LogEntry, Member, MemberId, Projection, Range,
+    RevisionBump, Version,
 };
 use sha2::{Digest, Sha256};
 use thiserror::Error;
@@ -202,6 +202,17 @@ impl OfflineState {
         self.keyspace.begin_anew(bump).map_err(io::Error::other)?;
         copy_records(&self.segments, to, &|| stop.load(Ordering::Relaxed))?;
         Ok(self.keyspace)
+    }
+
+    /// The users and roles.
+    #[must_use]
+    pub fn access(&self) -> AccessList {
+        self.keyspace.auth().into()
+    }
+
+    /// Replaces the users and roles in this state. The data directory is not changed.
+    pub fn set_access(&mut self, list: AccessList) {
+        self.keyspace.set_access(list);
     }
 
     /// The latest revision.

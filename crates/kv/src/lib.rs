@@ -75,9 +75,9 @@ mod writer;
 
 pub use announcement::{Announcement, CheckReason, Feature, Features, StateCheck, StateHash};
 pub use auth::{
-    Access, Action, AuthCommand, AuthRevision, AuthStatus, AuthStore, AuthSwitch, Caller, Credentials,
-    EventTime, Login, PasswordHash, Permission, RoleName, TokenDigest, TokenEvent, TokenTable, UnixSeconds,
-    UserName,
+    Access, AccessList, Action, AuthCommand, AuthRevision, AuthStatus, AuthStore, AuthSwitch, Caller,
+    Credentials, EventTime, Login, PasswordHash, Permission, RoleName, TokenDigest, TokenEvent, TokenTable,
+    UnixSeconds, User, UserName,
 };
 pub use backup::{Backup, BackupBatch, BackupHead, BackupLimits, BackupUser, Version, VersionContent};
 pub use check::{MAX_TTL_SECS, MAX_TXN_DEPTH};

@@ -57,6 +57,8 @@ mod usage;
 #[doc(hidden)]
 pub mod view;
 
+#[doc(hidden)]
+pub use auth::current_access;
 pub use auth::{PasswordResetError, reset_root_password};
 pub use background::compaction::AutoCompaction;
 use compat::OLDEST_CLUSTER_VERSION;
@@ -88,6 +90,8 @@ pub use rebuild::rebuild;
 #[doc(hidden)]
 pub use remedy::REVISION_BUMP;
 pub use remedy::RepairSteps;
+#[doc(hidden)]
+pub use restore::AccessRule;
 pub use restore::{ArchiveRestore, Bump, CheckedRestore, Restore, RestoreError, Restored};
 pub use server::{Server, StartError, StartOptions};
 pub use url::{Scheme, Url, UrlError};

@@ -28,7 +28,7 @@ use crate::connection::security::Security;
 use crate::identity::{StartIdentity, assigned_identity};
 use crate::pages::http::plain;
 use crate::rebuild::rebuild;
-use crate::restore::{ArchiveRestore, Bump};
+use crate::restore::{AccessRule, ArchiveRestore, Bump};
 use crate::server::{Server, StartError, StartOptions};
 use crate::url::Scheme;
 
@@ -287,7 +287,11 @@ impl Launcher for Launch<'_> {
                 from,
                 predecessor,
                 revision_floor,
-            } => Box::new(move || rebuild(&from, &member, predecessor, revision_floor)),
+                context,
+            } => Box::new(move || {
+                let access = AccessRule::of_context(&context)?;
+                rebuild(&from, &member, predecessor, revision_floor, &access)
+            }),
         })
     }
 

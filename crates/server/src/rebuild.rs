@@ -12,12 +12,14 @@ use quorate::storage::predecessor::Predecessor;
 use quorate_backup::{Entries, Losses, OfflineState, OfflineStateError};
 
 use crate::config::{ClusterState, InitialCluster, ServerConfig};
+use crate::restore::AccessRule;
 
 /// Returns the function with which a recovery builds a new cluster on behalf of this stopped member.
 pub fn cluster_builder(member: ServerConfig) -> Builder {
     Arc::new(move |job| {
         let member = member.clone().new_cluster_in(&job.into)?;
-        rebuild(&job.from, &member, None, job.highest_revision)
+        let access = AccessRule::of_context(&job.context)?;
+        rebuild(&job.from, &member, None, job.highest_revision, &access)
     })
 }
 
@@ -30,11 +32,13 @@ pub fn rebuild(
     member: &ServerConfig,
     predecessor: Option<Predecessor>,
     revision_floor: u64,
+    access: &AccessRule,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let state = match OfflineState::load(from, Entries::All, Losses::Refused) {
+    let mut state = match OfflineState::load(from, Entries::All, Losses::Refused) {
         Err(error) if is_corruption(&error) => return Err(CorruptSource(error.to_string()).into()),
         loaded => loaded?,
     };
+    state.set_access(access.apply(state.access()));
     Ok(crate::restore::recover(
         state,
         member,

@@ -215,6 +215,7 @@ impl Server {
         options: &StartOptions,
     ) -> Server {
         crate::auth::serve_password_resets(&node);
+        crate::auth::serve_current_access(&node);
         let health = HealthReporter::new();
         let pages = Pages::new(&node);
         let recorder = Recorder::new();

@@ -7,7 +7,7 @@ use clap::Args;
 use quorate_ctl::moment::Moment as Time;
 use quorate_ctl::output;
 use quorate_server::archive::{ArchiveConfig, Goal, Moment, Scratch, rfc3339};
-use quorate_server::{ArchiveRestore, Archived, Bump, Origin};
+use quorate_server::{AccessRule, ArchiveRestore, Archived, Bump, Origin};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,6 +56,10 @@ pub(super) struct Options {
     /// file is replaced only after the new snapshot is complete
     #[arg(long, value_name = "FILE", conflicts_with_all = ["data_dir", "name", "initial_cluster", "bump_revision"])]
     file: Option<PathBuf>,
+    /// Restore the users, passwords, roles and client certificates of the restore point instead of the newest ones in
+    /// the backup. Credentials that were revoked since then work again
+    #[arg(long)]
+    restore_credentials: bool,
     #[command(flatten)]
     member: NewMember,
 }
@@ -73,13 +77,16 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
         .or(options.time.map(|time| Moment::Time(time.time())));
     let mut goal = Goal::from(moment.unwrap_or_default());
     goal.lineage = options.lineage;
+    let access = options.restore_credentials.then(AccessRule::restored);
     if let Some(file) = options.file {
         let key = options.source.key_file.and_then(|key| key.canonicalize().ok());
         ensure!(
             key.is_none() || key != file.canonicalize().ok(),
             "--file would overwrite the backup key file; choose a different output path"
         );
-        return output::print(&interruptible(move |stop| save(&archive, goal, &file, output, stop)).await?);
+        return output::print(
+            &interruptible(move |stop| save(&archive, goal, access.as_ref(), &file, output, stop)).await?,
+        );
     }
     let bump = Bump::By {
         revisions: options.member.bump_revision,
@@ -96,7 +103,7 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
              clusters; use --time {time} on every member"
         );
     }
-    let restore = ArchiveRestore::new(archive, goal, bump, member.clone());
+    let restore = ArchiveRestore::new(archive, goal, bump, member.clone()).access(access);
     let restoring = interruptible(move |stop| Ok(restore.run(&mut watch(stop), stop)?));
     let (restored, origin) = restoring.await?;
     output::print(&dated(shown(&restored, &member, output), origin, output))
@@ -106,12 +113,21 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
 fn save(
     archive: &ArchiveConfig,
     goal: Goal,
+    access: Option<&AccessRule>,
     file: &Path,
     output: Output,
     stop: &AtomicBool,
 ) -> anyhow::Result<String> {
     let archive = archive.open()?;
-    let read = |scratch: &Scratch| Archived::read(&archive, goal, scratch, &mut watch(stop));
+    let read = |scratch: &Scratch| {
+        let mut archived = Archived::read(&archive, goal, scratch, &mut watch(stop))?;
+        if access.is_none()
+            && let Some(warning) = archived.keep_latest_access(&archive, goal, scratch, &mut watch(stop))
+        {
+            output::print_error(&format!("warning: {warning}"));
+        }
+        anyhow::Ok(archived)
+    };
     if let Some(pipe) = Pipe::at(file)? {
         let scratch = super::temporary_scratch()?;
         return pipe.send(&read(&scratch)?.state).map(|()| String::new());

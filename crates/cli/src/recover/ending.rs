@@ -4,7 +4,9 @@ use super::intent::keep_flags;
 use super::options::flag;
 use super::{Options, show};
 use crate::local_member;
-use quorate::recovery::{Intent, PlanError, RecoveryError, Source, SourceId, Survey, plan};
+use quorate::recovery::{Intent, Interrupted, PlanError, RecoveryError, Source, SourceId, Survey, plan};
+use quorate_ctl::output::shell_word;
+use std::collections::BTreeSet;
 use std::fmt;
 
 /// The last message of the command.
@@ -83,23 +85,20 @@ impl Ending {
             PlanError::OtherRecovery => ending(Kind::NeedsChoice)
                 .suggest("To complete that recovery first", options.command_with(""))
                 .suggest("To run this one instead", options.repeated_with("--start-over")),
+            PlanError::Interrupted(interrupted) => Self {
+                suggestions: ways_to_resume(interrupted, survey, &options.local),
+                ..ending(Kind::NeedsChoice)
+            },
             PlanError::BuilderUnreachable(name) => ending(Kind::NeedsChoice)
                 .suggest(format!("Start member {name:?}, and run"), again)
                 .suggest(
                     "If it is permanently down",
                     options.repeated_with(&flag("--abandon", name)),
                 ),
-            PlanError::BackupAdvancing(names) => {
-                let flags = Vec::from_iter(names.iter().map(|name| flag("--abandon", name)));
-                ending(Kind::NeedsChoice)
-                    .suggest(
-                        format!("Repair the network, or stop {} and run", show::members(names)),
-                        again,
-                    )
-                    .suggest(
-                        "To create a second cluster anyway",
-                        options.repeated_with(&flags.join(" ")),
-                    )
+            PlanError::BackupAdvancing(names) => ending(Kind::NeedsChoice).with_running_members("Repair the network", names, options),
+            PlanError::MayBeRunning(reasons) => {
+                let names = reasons.keys().cloned().collect();
+                ending(Kind::NeedsChoice).with_running_members("Fix that error", &names, options)
             }
             PlanError::NoSource | PlanError::Unavailable(SourceId::Backup(_)) => {
                 let named = failed.suggest(
@@ -121,14 +120,19 @@ impl Ending {
     }
 
     /// Refuses to complete an interrupted recovery with a later target, which may include the writes to be undone.
-    pub(super) fn moved_target(options: &Options) -> Self {
+    pub(super) fn moved_target(survey: &Survey, options: &Options) -> Self {
         let message = "Nothing was changed: an earlier recovery is unfinished, and the duration in --time now selects a \
                        later time than it did then.";
-        Self::new(Kind::NeedsChoice, message)
-            .suggest(
-                "To keep the original target, use the timestamp that the first command printed",
+        let (purpose, command) = match survey.interrupted() {
+            Some(interrupted) => completion(&interrupted, survey, &options.local),
+            // Members of release 0.2.2 record no request.
+            None => (
+                "To keep the original target, use the timestamp that the first command printed".to_owned(),
                 options.command_with("--time TIMESTAMP"),
-            )
+            ),
+        };
+        Self::new(Kind::NeedsChoice, message)
+            .suggest(purpose, command)
             .suggest("To count from now instead", options.repeated_with(""))
     }
 
@@ -161,6 +165,18 @@ impl Ending {
         })
     }
 
+    fn with_running_members(self, remedy: &str, names: &BTreeSet<String>, options: &Options) -> Self {
+        let flags = Vec::from_iter(names.iter().map(|name| flag("--abandon", name)));
+        self.suggest(
+            format!("{remedy}, or stop {} and run", show::members(names)),
+            options.repeated_with(""),
+        )
+        .suggest(
+            "To create a new cluster anyway, which is safe only if those members are permanently down",
+            options.repeated_with(&flags.join(" ")),
+        )
+    }
+
     fn with_longer_wait(self, survey: &Survey, options: &Options) -> Self {
         if !show::is_backup_unreachable(survey) {
             return self;
@@ -173,6 +189,9 @@ impl Ending {
 
     fn with_healthy_choices(mut self, survey: &Survey, options: &Options) -> Self {
         for name in show::unreachable_members(survey) {
+            if survey.is_running_unexamined(&name) {
+                continue;
+            }
             let purpose = format!(
                 "Start member {name:?}, with an empty disk if necessary. If it does not rejoin, run this on its \
                  machine"
@@ -209,6 +228,7 @@ pub(crate) fn next_commands(survey: &Survey, local: &local_member::Flags) -> Vec
             | PlanError::Incomparable(sides),
         ) => sides,
         Err(PlanError::RolledBack(backup)) => vec![*backup],
+        Err(PlanError::Interrupted(interrupted)) => return ways_to_resume(&interrupted, survey, local),
         Err(_) => Vec::new(),
     };
     choices
@@ -216,6 +236,34 @@ pub(crate) fn next_commands(survey: &Survey, local: &local_member::Flags) -> Vec
         .map(choice)
         .map(|(purpose, flags)| (purpose, local.recover_command(&flags)))
         .collect()
+}
+
+fn ways_to_resume(
+    interrupted: &Interrupted,
+    survey: &Survey,
+    local: &local_member::Flags,
+) -> Vec<(String, String)> {
+    let cancel = "To cancel it, and continue with the newest data".to_owned();
+    vec![
+        completion(interrupted, survey, local),
+        (cancel, local.recover_command("--start-over")),
+    ]
+}
+
+/// Returns the purpose and the text of the command that completes an interrupted recovery.
+fn completion(interrupted: &Interrupted, survey: &Survey, local: &local_member::Flags) -> (String, String) {
+    let mut purpose = "To complete that recovery".to_owned();
+    let names_path = interrupted.request.iter().any(|word| word.starts_with('/'));
+    if let Some(builder) = interrupted
+        .builder
+        .as_ref()
+        .filter(|name| names_path && **name != survey.local)
+    {
+        purpose += &format!(", with the files from the machine of member {builder:?}");
+    }
+    // The words come from the members, so they are quoted here.
+    let words = Vec::from_iter(interrupted.request.iter().map(|word| shell_word(word)));
+    (purpose, local.recover_command(&words.join(" ")))
 }
 
 /// Returns the purpose and the flags of the command that keeps `source`.

@@ -50,6 +50,10 @@ impl Record {
         });
     }
 
+    pub(super) fn set_credentials(&mut self, notes: &[String]) {
+        self.0["credentials"] = json!(notes);
+    }
+
     pub(super) fn set_outcome(&mut self, outcome: &Outcome, before: &Survey, settings: &Settings) {
         self.set_plan(&outcome.plan, before, settings);
         self.0["cluster_id"] = json!(outcome.cluster.to_string());

@@ -7,6 +7,7 @@
 //! No member is changed before the last step. A point-in-time recovery restores before it asks for confirmation,
 //! because only a replay shows whether the target can be reached, and at which revision.
 
+mod access;
 mod ending;
 mod intent;
 mod interruption;
@@ -23,6 +24,7 @@ pub(crate) use options::Options;
 
 use crate::settings_file::Settings;
 use crate::snapshot::Output;
+use access::Access;
 use anyhow::{Context, anyhow};
 use ending::{Ending, Kind};
 use futures::FutureExt;
@@ -35,7 +37,7 @@ use quorate::recovery::{
     Survey,
 };
 use quorate_ctl::{interrupt, output};
-use quorate_server::{ServerConfig, cluster_builder};
+use quorate_server::{AccessRule, ServerConfig, cluster_builder};
 use show_progress::ProgressLines;
 use sources::Sources;
 use std::hash::{BuildHasher, RandomState};
@@ -91,6 +93,7 @@ async fn recover(options: &Options, record: &mut Record) -> Result<Ending, Endin
         survey = sources.survey().await?;
     }
 
+    survey.request = options.resumable_arguments(&intent);
     let mut planned = if options.start_over {
         recovery::start_over(&survey, &intent)
     } else {
@@ -111,7 +114,10 @@ async fn recover(options: &Options, record: &mut Record) -> Result<Ending, Endin
     } else {
         options
     };
+    let planned_at = Instant::now();
     let recovery = Recovery {
+        access: Access::collect(&plan, &survey, &sources, &member, options).await,
+        shown_access: Vec::new(),
         plan,
         options,
         record,
@@ -123,7 +129,7 @@ async fn recover(options: &Options, record: &mut Record) -> Result<Ending, Endin
         prepared: None,
         interrupted: interrupt::catch().boxed().shared(),
     };
-    recovery.run().await
+    recovery.run(planned_at).await
 }
 
 /// A recovery that has a plan.
@@ -137,18 +143,20 @@ struct Recovery<'a> {
     plan: Plan,
     nonce: u64,
     prepared: Option<Prepared>,
+    access: Option<Access>,
+    /// The notes about credentials that were printed last.
+    shown_access: Vec<String>,
     /// Completes at the first Ctrl-C or termination signal.
     interrupted: Shared<BoxFuture<'static, i32>>,
 }
 
 impl Recovery<'_> {
-    async fn run(mut self) -> Result<Ending, Ending> {
-        let planned_at = Instant::now();
+    async fn run(mut self, planned_at: Instant) -> Result<Ending, Ending> {
         let mut target = None;
         if self.plan.intent.is_point_in_time() {
             let is_unfinished = self.survey.reports.values().any(|report| report.fence.is_some());
             if is_unfinished && self.options.duration().is_some() && !self.options.start_over {
-                return Err(Ending::moved_target(self.options));
+                return Err(Ending::moved_target(&self.survey, self.options));
             }
             self.prepare().await?;
             let point = self.prepared.as_ref().and_then(|prepared| prepared.point);
@@ -160,9 +168,7 @@ impl Recovery<'_> {
             self.options,
             &show::plan(&self.plan, &self.survey, &self.settings, target.as_deref()),
         );
-        if self.restores_credentials() {
-            say(self.options, RESTORED_CREDENTIALS);
-        }
+        self.show_access();
         if self.options.dry_run {
             let ending = Ending::new(Kind::Planned, "This was a dry run, so nothing was changed.");
             return Ok(ending.suggest("To execute the plan", self.options.repeated_with("")));
@@ -170,6 +176,14 @@ impl Recovery<'_> {
 
         self.confirm().await?;
         self.prepare().await?;
+        // A certificate may have been revoked during the restore, or while the operator was reading the plan.
+        if let Some(access) = &mut self.access
+            && access.refresh(&self.survey, &self.sources).await
+        {
+            self.prepared = None;
+            self.prepare().await?;
+        }
+        self.show_access();
         if !self.options.yes || self.must_watch_backup() || planned_at.elapsed() > MAX_SURVEY_AGE {
             self.plan_again().await?;
         }
@@ -221,17 +235,26 @@ impl Recovery<'_> {
             self.options,
             &format!("\nRestoring {source} to a temporary directory..."),
         );
-        let restored = Prepared::restore(&self.sources, rebuild, target, &self.member, self.nonce).await;
+        let access = self
+            .access
+            .as_ref()
+            .map_or_else(AccessRule::restored, Access::rule);
+        let restored =
+            Prepared::restore(&self.sources, rebuild, target, &self.member, self.nonce, access).await;
         self.prepared = Some(
             restored.with_context(|| format!("cannot restore from {}", show::label(&rebuild.source.id)))?,
         );
         Ok(())
     }
 
-    /// True if the plan takes the list of valid client certificates from a backup.
-    fn restores_credentials(&self) -> bool {
-        let source = self.plan.rebuild().map(|rebuild| &rebuild.source.id);
-        self.member.cluster_secret().is_some() && source.is_some_and(|id| !matches!(id, SourceId::Member(..)))
+    fn show_access(&mut self) {
+        let notes = self.access.as_ref().map(Access::notes).unwrap_or_default();
+        self.record.set_credentials(&notes);
+        if !notes.is_empty() && notes != self.shown_access {
+            let section = show::section("Credentials", notes.clone());
+            say(self.options, &format!("\n{}", section.trim_start()));
+            self.shown_access = notes;
+        }
     }
 
     fn must_watch_backup(&self) -> bool {
@@ -280,8 +303,14 @@ impl Recovery<'_> {
                 .create_peer_certificate()
                 .context("cannot create the peer certificate")?;
         }
+        self.survey.request = options.resumable_arguments(&self.plan.intent);
         let coordinator = Coordinator::new(&self.survey, self.plan, self.nonce);
         let mut execution = ExecuteOptions::default();
+        execution.build_context = self
+            .access
+            .as_ref()
+            .map(Access::build_context)
+            .unwrap_or_default();
         execution.builder = Some(cluster_builder(self.member.clone()));
 
         say(options, "");
@@ -343,6 +372,3 @@ const MAX_SURVEY_AGE: Duration = Duration::from_secs(2);
 const REPEATED: &str = "
 The same command has already created this cluster, so the plan only completes that recovery.
 To discard the writes since then, add --start-over.";
-const RESTORED_CREDENTIALS: &str = "
-Client credentials are restored too. Those issued after the restore point stop working, and those revoked since then
-work again. Afterwards, check `quorate credentials list`, and repeat any `issue` or `revoke` commands.";

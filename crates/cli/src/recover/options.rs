@@ -1,9 +1,12 @@
 //! The command line of `quorate recover`, and the commands that its messages suggest.
 
+use super::sources::STDIN;
 use crate::local_member;
+use crate::privileges::read_as_operator;
 use crate::snapshot::Output;
 use clap::Args;
-use quorate::archive::{Goal, Moment, rfc3339};
+use quorate::archive::{ArchiveConfig, Goal, Moment, rfc3339};
+use quorate::recovery::{Intent, SourceId};
 use quorate_ctl::moment::{Moment as Time, with_days};
 use quorate_ctl::output::shell_word;
 use std::path::PathBuf;
@@ -47,6 +50,10 @@ pub(crate) struct Options {
     /// writes since that recovery
     #[arg(long)]
     pub(super) start_over: bool,
+    /// Also return users, passwords, roles and client certificates to their state in the restored data. Credentials
+    /// that were revoked since then work again
+    #[arg(long)]
+    pub(super) restore_credentials: bool,
     /// Path to the key file or cluster file of an encrypted backup [default: the member's key, for its own backup]
     #[arg(long, value_name = "FILE")]
     pub(super) key_file: Option<PathBuf>,
@@ -142,6 +149,9 @@ impl Options {
         let mut words = Vec::from_iter(key_file.map(|file| flag("--key-file", &file.to_string_lossy())));
         words.extend(self.source.iter().map(|source| flag("--source", source)));
         words.extend(self.abandon.iter().map(|name| flag("--abandon", name)));
+        if self.restore_credentials {
+            words.push("--restore-credentials".to_owned());
+        }
         if self.ignore_backup {
             words.push("--ignore-backup".to_owned());
         }
@@ -159,8 +169,54 @@ impl Options {
         self.command_with(&words.join(" "))
     }
 
+    /// Returns the arguments that select the same data at a later time and in another working directory. There are none
+    /// for a plain repair.
+    pub(super) fn resumable_arguments(&self, intent: &Intent) -> Vec<String> {
+        let mut options = self.clone();
+        if let Intent::Keep(SourceId::Path(path)) = intent {
+            options.keep = Some(absolute_location(path));
+        }
+        let mut values = Vec::from_iter(options.intent_values(self.timestamp()));
+        values.extend(
+            self.source
+                .iter()
+                .map(|source| ("--source", absolute_location(source))),
+        );
+        if values.is_empty() {
+            return Vec::new();
+        }
+        // A value that names no file may be the key itself.
+        if let Some(file) = self
+            .key_file
+            .as_ref()
+            .and_then(|file| read_as_operator(|| file.canonicalize().ok()))
+        {
+            values.push(("--key-file", file.display().to_string()));
+        }
+
+        let mut words = Vec::from_iter(
+            values
+                .into_iter()
+                .flat_map(|(name, value)| [name.to_owned(), value]),
+        );
+        for (name, is_set) in [
+            ("--ignore-backup", self.ignore_backup),
+            ("--restore-credentials", self.restore_credentials),
+            ("--start-over", self.start_over),
+        ] {
+            words.extend(is_set.then(|| name.to_owned()));
+        }
+        words
+    }
+
     /// Returns the flags that say what the recovery should achieve.
     fn intent_flags(&self, time: Option<String>) -> Vec<String> {
+        self.intent_values(time)
+            .map(|(name, value)| flag(name, &value))
+            .collect()
+    }
+
+    fn intent_values(&self, time: Option<String>) -> impl Iterator<Item = (&'static str, String)> {
         let values = [
             ("--keep", self.keep.clone()),
             ("--time", time),
@@ -171,9 +227,18 @@ impl Options {
         ];
         values
             .into_iter()
-            .filter_map(|(name, value)| Some(flag(name, &value?)))
-            .collect()
+            .filter_map(|(name, value)| Some((name, value?)))
     }
+}
+
+fn absolute_location(name: &str) -> String {
+    if name.contains("://")
+        && let Ok(backup) = ArchiveConfig::new(name)
+    {
+        return backup.url();
+    }
+    let path = std::path::absolute(name).ok().filter(|_| name != STDIN);
+    path.map_or_else(|| name.to_owned(), |path| path.display().to_string())
 }
 
 /// Formats a flag and its value for a shell.

@@ -16,7 +16,9 @@ use quorate::archive::{ArchiveError, Goal, Moment, Point};
 use quorate::recovery::{Attempt, Build, Fence, Rebuild, SourceId};
 use quorate::storage::{SET_ASIDE, create_private};
 use quorate_ctl::output;
-use quorate_server::{ArchiveRestore, Bump, HashCheck, REVISION_BUMP, Restore, RestoreError, ServerConfig};
+use quorate_server::{
+    AccessRule, ArchiveRestore, Bump, HashCheck, REVISION_BUMP, Restore, RestoreError, ServerConfig,
+};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
@@ -47,21 +49,20 @@ impl Prepared {
         target: Option<Goal>,
         member: &ServerConfig,
         nonce: u64,
+        access: AccessRule,
     ) -> anyhow::Result<Self> {
         let input = Input::of(sources, rebuild, target).context("the plan's source has not been examined")?;
-        let mut prepared = Self::create(&member.data_dir, nonce).with_context(|| {
+        let (mut prepared, directory) = Self::create(&member.data_dir, nonce).with_context(|| {
             format!(
                 "cannot write to {}; run this command as root or as the member's user, and check the \
                  free space",
                 member.data_dir.display()
             )
         })?;
-        let member = member
-            .clone()
-            .new_cluster_in(&directory_of(&member.data_dir, nonce))?;
+        let member = member.clone().new_cluster_in(&directory)?;
         let floor = rebuild.highest_revision;
         interruptible(move |stop| {
-            prepared.point = input.restore(member, floor, stop)?;
+            prepared.point = input.restore(member, floor, &access, stop)?;
             Ok(prepared)
         })
         .await
@@ -72,7 +73,8 @@ impl Prepared {
         self.owned_directory = None;
     }
 
-    fn create(data_dir: &Path, nonce: u64) -> std::io::Result<Self> {
+    /// Creates the empty directory, and also returns its path.
+    pub(super) fn create(data_dir: &Path, nonce: u64) -> std::io::Result<(Self, PathBuf)> {
         let parent = data_dir.join(SET_ASIDE);
         let created_parent = (!parent.try_exists()?).then(|| parent.clone());
         create_private(&parent)?;
@@ -82,12 +84,13 @@ impl Prepared {
         // A restore fills an existing directory in place, and so writes nothing outside of it.
         let directory = directory_of(data_dir, nonce);
         create_private(&directory)?;
-        Ok(Self {
+        let prepared = Self {
             point: None,
-            owned_directory: Some(directory),
+            owned_directory: Some(directory.clone()),
             created_parent,
             _lock: lock,
-        })
+        };
+        Ok((prepared, directory))
     }
 }
 
@@ -150,11 +153,20 @@ impl Input {
     }
 
     /// Writes the data directory of `member`, with a revision far above `floor`.
-    fn restore(self, member: ServerConfig, floor: u64, stop: &AtomicBool) -> anyhow::Result<Option<Point>> {
+    fn restore(
+        self,
+        member: ServerConfig,
+        floor: u64,
+        access: &AccessRule,
+        stop: &AtomicBool,
+    ) -> anyhow::Result<Option<Point>> {
         let replay = |backup: &BackupLocation, goal| {
             backup.read(|config| {
                 let restore = ArchiveRestore::new(config.clone(), goal, Bump::BeyondClients, member.clone());
-                let (_, origin) = restore.revision_floor(floor).run(&mut watch(stop), stop)?;
+                let (_, origin) = restore
+                    .revision_floor(floor)
+                    .access(Some(access.clone()))
+                    .run(&mut watch(stop), stop)?;
                 Ok::<_, RestoreError>(origin.point)
             })
         };
@@ -178,14 +190,22 @@ impl Input {
                 )),
                 restored => Ok(restored?),
             },
-            Self::Copy(copy) => read_as_operator(|| restore_copy(&copy, member, floor, stop)).map(|()| None),
+            Self::Copy(copy) => {
+                read_as_operator(|| restore_copy(&copy, member, floor, access, stop)).map(|()| None)
+            }
         }
     }
 }
 
-fn restore_copy(copy: &LocalCopy, member: ServerConfig, floor: u64, stop: &AtomicBool) -> anyhow::Result<()> {
+fn restore_copy(
+    copy: &LocalCopy,
+    member: ServerConfig,
+    floor: u64,
+    access: &AccessRule,
+    stop: &AtomicBool,
+) -> anyhow::Result<()> {
     if let LocalCopy::Directory(from) = copy {
-        return quorate_server::rebuild(from, &member, None, floor).map_err(|error| anyhow!(error));
+        return quorate_server::rebuild(from, &member, None, floor, access).map_err(|error| anyhow!(error));
     }
     let restore = Restore {
         file: copy.path()?,
@@ -196,6 +216,7 @@ fn restore_copy(copy: &LocalCopy, member: ServerConfig, floor: u64, stop: &Atomi
     };
     let mut checked = restore.check()?;
     checked.set_revision_floor(floor);
+    checked.set_access(access.clone());
     checked.write(stop)?;
     Ok(())
 }

@@ -212,7 +212,7 @@ pub(super) fn losses(plan: &Plan, survey: &Survey, target: Option<&str>) -> Vec<
     };
     if plan.intent.is_point_in_time() {
         let discarded = format!(
-            "ALL writes after {} are discarded, including changes to leases and users. The cluster has reached \
+            "ALL writes after {} are discarded, including changes to leases. The cluster has reached \
              revision {}.",
             target.unwrap_or("the target"),
             rebuild.highest_revision

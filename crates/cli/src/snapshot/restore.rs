@@ -7,7 +7,9 @@ use anyhow::Context;
 use clap::Args;
 use quorate_ctl::list::{List, list};
 use quorate_ctl::{interrupt, output};
-use quorate_server::{HashCheck, InitialCluster, Restore, Restored, ServerConfig, Url};
+use quorate_kv::AccessList;
+use quorate_server::{AccessRule, HashCheck, InitialCluster, Restore, Restored, ServerConfig, Url};
+use quorate_tls::CertificateRecord;
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -122,6 +124,10 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     if let Some(warning) = checked.warning() {
         output::print_error(warning);
     }
+    checked.set_access(AccessRule::new(|restored| {
+        warn_about_certificates(&restored);
+        restored
+    }));
     let restored = interruptible(move |stop| Ok(checked.write(stop)?)).await?;
     output::print(&shown(&restored, &member, output))?;
     if follows {
@@ -131,6 +137,22 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+/// This command reads only the file, so it cannot know what was revoked later.
+fn warn_about_certificates(restored: &AccessList) {
+    let holders = restored.users.iter().filter(|(_, user)| {
+        user.roles
+            .iter()
+            .any(|role| role.as_str().starts_with(CertificateRecord::PREFIX))
+    });
+    let names = Vec::from_iter(holders.map(|(name, _)| name.as_str()));
+    if !names.is_empty() {
+        output::print_error(&format!(
+            "warning: users {names:?} get the certificates in the snapshot, including any that were revoked since; to \
+             keep a cluster's current credentials, use `quorate recover --keep FILE` instead"
+        ));
+    }
 }
 
 /// Runs a restore, which gives up once its flag is set. A signal ends the process only after what was written has been

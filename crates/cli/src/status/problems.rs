@@ -56,6 +56,10 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
     let mut problems = reported_problems(&evidence.views);
     for member in members.iter().filter(|member| member.is_absent()) {
         let name = member.name.as_str();
+        // The other members know only that it is missing, and would advise starting it.
+        if is_running_unreachable(evidence, member) {
+            problems.retain(|problem| problem.member.as_deref() != Some(name) || !is_absence(&problem.cause));
+        }
         let is_reported = problems
             .iter()
             .any(|problem| problem.member.as_deref() == Some(name) && is_absence(&problem.cause));
@@ -78,11 +82,18 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
     if let Some(finding) = diagnosis {
         problems.retain(|problem| !problem.is_any_of(&[finding.cause, Cause::NoMajority]));
         let mut problem = Problem::new(finding.cause, None, finding.to_string());
+        if finding.cause == Cause::LinkCut {
+            problems.retain(|problem| !problem.is_any_of(&[Cause::NoLeader]));
+            FIX_CONNECTION.clone_into(&mut problem.advice);
+        }
         if finding.cause == Cause::NoData && evidence.is_backup_unread {
             problem = Problem::new(Cause::NeedsRecovery, None, BACKUP_UNREAD.to_owned());
         }
         for (purpose, command) in next_commands(&evidence.survey, &evidence.local_flags) {
             problem.commands.push(Suggestion { purpose, command });
+        }
+        if finding.cause == Cause::RecoveryUnfinished && evidence.survey.interrupted().is_some() {
+            RESUME_RECOVERY.clone_into(&mut problem.advice);
         }
         let is_new = evidence
             .local
@@ -111,12 +122,28 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
 pub(super) fn absence(evidence: &Evidence, member: &Member) -> Problem {
     let name = &member.name;
     let reason = members::unreachable_reason(evidence, name).map(|reason| format!(": {reason}"));
+    if is_running_unreachable(evidence, member) {
+        let text = format!(
+            "member {name:?} is running, but this machine cannot talk to it{}",
+            reason.unwrap_or_default()
+        );
+        return Problem {
+            advice: FIX_CONNECTION.to_owned(),
+            ..Problem::new(Cause::LinkCut, Some(name), text)
+        };
+    }
     let text = format!(
         "member {name:?} is {}{}",
         member.state,
         reason.unwrap_or_default()
     );
     Problem::new(Cause::Down, Some(name), text)
+}
+
+fn is_running_unreachable(evidence: &Evidence, member: &Member) -> bool {
+    member.is_unreachable()
+        && evidence.survey.is_running_unexamined(&member.name)
+        && members::unreachable_reason(evidence, &member.name).is_some()
 }
 
 /// Returns the findings of the best informed member, and what the others know about themselves. Their findings about
@@ -179,6 +206,10 @@ const KNOWN_TO_SOME: [Cause; 3] = [
     Cause::MigrationSkipped,
     Cause::MigrationLoading,
 ];
+
+const RESUME_RECOVERY: &str = "If that recovery was interrupted, run it again with the same flags.";
+const FIX_CONNECTION: &str = "Fix that error: compare the members' cluster files or peer TLS settings, their peer \
+    addresses and their clocks. The cluster may be working, so also run `quorate status` on another member's machine.";
 
 /// `quorate recover` waits longer for the backup than this command can.
 const START_ALL_MEMBERS: &str =

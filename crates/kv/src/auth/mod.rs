@@ -10,18 +10,18 @@
 //! Hashing passwords, making tokens and reading names from certificates is left to the server.
 
 mod command;
+mod list;
 mod permit;
 mod sessions;
 mod store;
 mod types;
 
 pub use command::{AuthCommand, Login, TokenEvent};
+pub use list::AccessList;
 pub use permit::Action;
 pub use sessions::{EventTime, TokenTable};
-pub use store::{AuthStatus, AuthStore};
+pub use store::{AuthStatus, AuthStore, User};
 pub use types::{
     Access, AuthRevision, AuthSwitch, Caller, Credentials, PasswordHash, Permission, RoleName, TokenDigest,
     UnixSeconds, UserName,
 };
-
-pub(crate) use store::User;

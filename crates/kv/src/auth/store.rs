@@ -20,11 +20,12 @@ pub struct AuthStore {
 }
 
 /// A user.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct User {
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct User {
     /// Without a password hash, the user cannot log in by password.
-    pub(crate) password: Option<PasswordHash>,
-    pub(crate) roles: BTreeSet<RoleName>,
+    pub password: Option<PasswordHash>,
+    /// The user's roles.
+    pub roles: BTreeSet<RoleName>,
 }
 
 type Role = BTreeMap<KeyRange, Access>;

@@ -18,8 +18,8 @@ use std::collections::BTreeSet;
 use quorate_raft::Configuration;
 
 use super::{
-    Action, Activity, Build, BuildInput, Instruction, MemberReport, Plan, PlanError, Rebuild, Site, SourceId,
-    Survey,
+    Action, Activity, Build, BuildInput, Instruction, Intent, MemberReport, Plan, PlanError, Rebuild, Site,
+    SourceId, Survey,
 };
 use crate::codec::frame::ClusterId;
 use crate::storage::ancestry::Attempt;
@@ -30,6 +30,7 @@ use crate::storage::ancestry::Attempt;
 pub struct Coordinator {
     attempt: Attempt,
     plan: Plan,
+    request: Vec<String>,
     stage: Stage,
 }
 
@@ -90,6 +91,7 @@ impl Coordinator {
                 number: highest.saturating_add(1),
                 nonce,
             },
+            request: request_of(&plan, survey),
             plan,
             stage: Stage::Fencing,
         }
@@ -99,6 +101,12 @@ impl Coordinator {
     #[must_use]
     pub fn attempt(&self) -> Attempt {
         self.attempt
+    }
+
+    /// Returns the request to send with each fence. It is empty if a plain repair would complete this recovery.
+    #[must_use]
+    pub fn request(&self) -> &[String] {
+        &self.request
     }
 
     /// Returns the current stage.
@@ -371,6 +379,25 @@ fn is_covered_by(revised: &Plan, confirmed: &Plan, survey: &Survey) -> bool {
         .keys()
         .all(|id| old.ancestry.ancestors.contains_key(id));
     !needs_other_preparation && is_same_history && is_as_new && replaces_same_clusters && new.site == old.site
+}
+
+fn request_of(plan: &Plan, survey: &Survey) -> Vec<String> {
+    if plan.intent == Intent::Repair {
+        // A later survey finds the members' data again, but not a file that the operator has named.
+        let is_external = plan
+            .rebuild()
+            .is_some_and(|rebuild| input_of(rebuild) == BuildInput::Prepared);
+        return if is_external {
+            survey.request.clone()
+        } else {
+            Vec::new()
+        };
+    }
+    if survey.request.is_empty() {
+        vec![format!("{:?}", plan.intent)]
+    } else {
+        survey.request.clone()
+    }
 }
 
 fn input_of(rebuild: &Rebuild) -> BuildInput {

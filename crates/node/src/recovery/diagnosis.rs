@@ -4,7 +4,8 @@
 //! unnecessary.
 
 use super::{
-    Action, Activity, Condition, Data, Intent, MemberReport, Plan, PlanError, SourceId, Survey, plan,
+    Action, Activity, Condition, Data, Intent, MemberReport, Plan, PlanError, SourceId, Survey, liveness,
+    plan,
 };
 use crate::health::{Cause, Effect, Finding};
 
@@ -32,12 +33,31 @@ fn cause_and_detail(survey: &Survey) -> Option<(Cause, String)> {
             (Cause::OtherCluster, format!("has unrelated data: {error}"))
         }
         Err(error @ PlanError::RolledBack(_)) => (Cause::RolledBack, format!("was rolled back: {error}")),
+        Err(PlanError::Interrupted(interrupted)) => (
+            Cause::RecoveryUnfinished,
+            format!(
+                "has an unfinished recovery ({}), which has stopped {fenced}",
+                interrupted.request.join(" ")
+            ),
+        ),
         _ if !fenced.is_empty() => (
             Cause::RecoveryUnfinished,
             format!("has an unfinished recovery, which has stopped {fenced}"),
         ),
         // A member of an older release reports nothing, and may be part of a working quorum.
         Err(PlanError::Healthy | PlanError::Busy(_) | PlanError::OlderRelease(_)) => return None,
+        // Those members may have a quorum, so nothing shows that the cluster has lost it.
+        Err(PlanError::MayBeRunning(reasons))
+            if reasons.keys().any(|name| survey.is_running_unexamined(name)) =>
+        {
+            (
+                Cause::LinkCut,
+                format!(
+                    "has running members that this machine cannot talk to: {}",
+                    liveness::list(&reasons)
+                ),
+            )
+        }
         Err(PlanError::QuorumIntact) => (
             Cause::NoLeader,
             "has no leader, but needs no recovery: a quorum of members has intact data".to_owned(),

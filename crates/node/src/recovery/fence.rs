@@ -4,17 +4,18 @@
 //!
 //! ```text
 //! quorate fence
-//! format 1
+//! format 2                          (1 if there is no request)
 //! attempt 2 5f0c1d2e3a4b5c6d
 //! inherited                         (optional)
 //! builder 2 5f0c1d2e3a4b5c6d a      (any number)
+//! request 2 5f0c1d2e3a4b5c6d WORDS  (any number; tabs separate the words)
 //! rejoin 88969dbf9c292978           (optional)
 //! retired 00000000000000a1          (optional, after `rejoin`)
 //! peer 10.0.0.1:2380                (any number, after `rejoin`)
 //! crc32c 1a2b3c4d                   (of all lines above)
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::NodeId;
 
@@ -32,6 +33,8 @@ pub struct Fence {
     pub is_inherited: bool,
     /// The members that may have built a new cluster, in this attempt or in an earlier unfinished one.
     pub builders: BTreeSet<(Attempt, String)>,
+    /// The [request](super::Survey::request) of each attempt that was not canceled.
+    pub requests: BTreeMap<Attempt, Vec<String>>,
     /// Set once the member has been told which cluster to join.
     pub rejoin: Option<Rejoin>,
 }
@@ -57,12 +60,29 @@ impl Fence {
             attempt,
             is_inherited: false,
             builders: BTreeSet::new(),
+            requests: BTreeMap::new(),
             rejoin: None,
         }
     }
 
     pub(super) fn expects_build_of(&self, attempt: Attempt) -> bool {
         self.builders.iter().any(|(other, _)| *other == attempt)
+    }
+
+    /// Records the request of the attempt that holds the fence. An empty one matters only if it overrides another.
+    pub(super) fn record_request(&mut self, request: &[String]) {
+        if !request.is_empty() || !self.requests.is_empty() {
+            let words = request.iter().filter(|word| !word.is_empty());
+            let printable = words.map(|word| word.replace(char::is_control, " "));
+            self.requests.insert(self.attempt, printable.collect());
+        }
+    }
+
+    /// The text in format 1, which is the only one that release 0.2.2 reads.
+    pub(super) fn format_without_requests(&self) -> String {
+        let mut fence = self.clone();
+        fence.requests.clear();
+        fence.format()
     }
 
     /// The text of the file, which is also the encoding in peer messages.
@@ -74,17 +94,21 @@ impl Fence {
         for (attempt, name) in &self.builders {
             lines.push(format!("builder {attempt} {name}\n"));
         }
+        for (attempt, words) in &self.requests {
+            lines.push(format!("request {attempt} {}\n", words.join("\t")));
+        }
         if let Some(rejoin) = &self.rejoin {
             lines.push(format!("rejoin {}\n", rejoin.cluster));
             lines.extend(rejoin.retired.map(|node| format!("retired {:016x}\n", node.0)));
             lines.extend(rejoin.peers.iter().map(|address| format!("peer {address}\n")));
         }
-        whole_file::sealed(format!("{HEAD}{}", lines.concat()))
+        let version = if self.requests.is_empty() { 1 } else { 2 };
+        whole_file::sealed(format!("{TITLE}format {version}\n{}", lines.concat()))
     }
 
     pub(super) fn parse(text: &str) -> Option<Self> {
         let hex = |digits| u64::from_str_radix(digits, 16).ok();
-        let mut lines = text.strip_prefix(HEAD)?.lines();
+        let mut lines = text.strip_prefix(TITLE)?.lines().skip(1);
         let (number, nonce) = lines.next()?.strip_prefix("attempt ")?.split_once(' ')?;
         let mut fence = Self::new(Attempt::parse(number, nonce)?);
         for line in lines {
@@ -94,6 +118,12 @@ impl Fence {
                     fence
                         .builders
                         .insert((Attempt::parse(number, nonce)?, name.to_owned()));
+                }
+                ["request", number, nonce, words] => {
+                    let words = words.split_terminator(char::is_control).map(str::to_owned);
+                    fence
+                        .requests
+                        .insert(Attempt::parse(number, nonce)?, words.collect());
                 }
                 ["rejoin", cluster] => {
                     let cluster = ClusterId(hex(cluster)?);
@@ -110,9 +140,9 @@ impl Fence {
                 _ => {}
             }
         }
-        // This verifies the checksum, and rejects unknown lines.
+        // This verifies the version and the checksum, and rejects unknown lines.
         (fence.format() == text).then_some(fence)
     }
 }
 
-const HEAD: &str = "quorate fence\nformat 1\n";
+const TITLE: &str = "quorate fence\n";

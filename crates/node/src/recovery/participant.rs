@@ -126,9 +126,17 @@ impl Participant {
     /// # Errors
     /// See [`InstructionError`].
     pub fn on_instruction(&mut self, instruction: Instruction) -> Result<(), InstructionError> {
+        self.on_order(instruction, &[])
+    }
+
+    /// Like [`Self::on_instruction`], but a fence also records the operator's `request`.
+    ///
+    /// # Errors
+    /// See [`InstructionError`].
+    pub fn on_order(&mut self, instruction: Instruction, request: &[String]) -> Result<(), InstructionError> {
         match instruction {
             Instruction::Probe => whole_file::check_writable(self.directory.disk().as_ref(), Fence::FILE)?,
-            Instruction::Fence { attempt, builder } => self.on_fence(attempt, builder)?,
+            Instruction::Fence { attempt, builder } => self.on_fence(attempt, builder, request)?,
             Instruction::Build(build) => self.on_build(build)?,
             Instruction::Rejoin {
                 attempt,
@@ -228,7 +236,12 @@ impl Participant {
         Ok(())
     }
 
-    fn on_fence(&mut self, attempt: Attempt, builder: Option<String>) -> Result<(), InstructionError> {
+    fn on_fence(
+        &mut self,
+        attempt: Attempt,
+        builder: Option<String>,
+        request: &[String],
+    ) -> Result<(), InstructionError> {
         let mut fence = self.fence.clone().unwrap_or_else(|| Fence::new(attempt));
         // A delayed instruction must not stop a member that its own attempt has already released.
         let has_finished = self.finished.contains(&attempt)
@@ -242,6 +255,7 @@ impl Participant {
             fence.is_inherited = true;
             fence.rejoin = None;
         }
+        fence.record_request(request);
         fence.builders.extend(builder.map(|name| (attempt, name)));
         self.store(fence)?;
         if attempt > previous {
@@ -275,6 +289,7 @@ impl Participant {
         };
         self.build = None;
         self.discard_build(attempt);
+        fence.requests.remove(&attempt);
         fence.builders.retain(|(other, _)| *other != attempt);
         // The earlier attempt may have built a cluster, or discarded this member's side of a split brain.
         if fence.is_inherited {

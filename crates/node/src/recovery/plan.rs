@@ -1,6 +1,6 @@
 //! What an operator asks of a recovery, and what the planner answers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Site, Source, SourceId};
 use crate::codec::frame::ClusterId;
@@ -109,6 +109,9 @@ pub enum PlanError {
     /// The operator must complete the other recovery, or [`start_over`](super::start_over).
     #[error("a different recovery has created a new cluster, and is unfinished")]
     OtherRecovery,
+    /// The operator must repeat that request, or cancel it with [`start_over`](super::start_over).
+    #[error("this would cancel an interrupted recovery ({})", .0.request.join(" "))]
+    Interrupted(super::Interrupted),
     /// Some of these members are running behind a network partition.
     #[error(
         "unreachable members are still writing to the continuous backup, so a new cluster would cause split brain"
@@ -142,6 +145,9 @@ pub enum PlanError {
     /// This member may be running a recovered cluster, so continuing without it could cause split brain.
     #[error("an interrupted recovery may have created a new cluster on member {0:?}, which is unreachable")]
     BuilderUnreachable(String),
+    /// These members cannot be fenced, for these reasons, and nothing suggests that they are down.
+    #[error("{} may be running, so a new cluster could cause split brain", super::liveness::list(.0))]
+    MayBeRunning(BTreeMap<String, String>),
     /// This member cannot be fenced, and its data cannot be examined.
     #[error("{0} runs an older release, which cannot take part in a recovery; upgrade it first")]
     OlderRelease(SourceId),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::MemberKind;
 
-use super::Fence;
+use super::{Fence, Liveness};
 use crate::codec::frame::ClusterId;
 use crate::managed::{HeldData, Site};
 use crate::source::{Condition, Data, Slot, Source, SourceId, latest_copies};
@@ -26,8 +26,13 @@ pub struct Survey {
     pub was_backup_read_first: bool,
     /// The members and sources that could not be examined.
     pub unreachable: Vec<Unreachable>,
+    /// What is known about the process of each member in `unreachable`. The default is [`Liveness::Absent`].
+    pub liveness: BTreeMap<String, Liveness>,
     /// The unreachable members that the operator has decided to continue without, even if they may be running a cluster.
     pub abandoned: BTreeSet<String>,
+    /// The arguments with which the operator has selected a source or target. Fenced members record them, and report
+    /// them to any peer, so they must contain no secrets. If empty, the members record the intent.
+    pub request: Vec<String>,
 }
 
 /// A member that the cluster should have.

@@ -68,6 +68,8 @@ pub enum Origin {
         predecessor: Option<Predecessor>,
         /// The highest revision that clients may have seen elsewhere, or 0. The new cluster starts far above it.
         revision_floor: u64,
+        /// Bytes from the operator's tool, which are empty outside of a recovery.
+        context: bytes::Bytes,
     },
     /// The latest state in the continuous backup.
     Backup(Box<ArchiveConfig>, Progress),
@@ -182,6 +184,7 @@ impl Managed {
                     from: data_dir.to_owned(),
                     predecessor: cluster.map(|cluster| Predecessor { cluster, end: None }),
                     revision_floor: 0,
+                    context: bytes::Bytes::new(),
                 }
             }
             #[cfg_attr(

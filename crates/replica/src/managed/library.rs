@@ -201,6 +201,7 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
                 from,
                 predecessor,
                 revision_floor,
+                context: _,
             } => recover_from_directory(&alone, machine(), &from, predecessor, revision_floor),
         }))
     }

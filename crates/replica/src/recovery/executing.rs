@@ -9,8 +9,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_node::recovery::Duty;
-use quorate_node::recovery::wire::{Request, Response};
+use quorate_node::recovery::wire::{Attachment, Request, Response};
 use quorate_wal::DirLock;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -24,7 +25,7 @@ use super::{
 use crate::config::ClusterId;
 use crate::storage::StorageError;
 use crate::tls::Security;
-use crate::transport::recovery::call;
+use crate::transport::recovery::call_by;
 use crate::{Config, StartError};
 
 /// Writes the data directory of a new single-member cluster. It runs on a thread that may block.
@@ -39,6 +40,10 @@ pub struct ExecuteOptions {
     /// Needed only if the plan uses the data of the local member, and that member is stopped.
     #[debug(skip)]
     pub builder: Option<Builder>,
+    /// Becomes [`BuildJob::context`] on the member that builds the new cluster from its own data.
+    #[doc(hidden)]
+    #[debug(skip)]
+    pub build_context: Bytes,
 }
 
 impl Default for ExecuteOptions {
@@ -46,6 +51,7 @@ impl Default for ExecuteOptions {
         Self {
             timeout: Duration::from_secs(120),
             builder: None,
+            build_context: Bytes::new(),
         }
     }
 }
@@ -95,6 +101,8 @@ impl LocalMember {
             planned: survey,
             security: self.security()?,
             errors: BTreeMap::new(),
+            request: coordinator.request().to_vec(),
+            build_context: options.build_context.clone(),
         };
         let is_stopped = survey
             .reports
@@ -133,6 +141,8 @@ struct Execution<'a> {
     security: Option<Arc<Security>>,
     /// The error of the last instruction to each member, if it has failed.
     errors: BTreeMap<String, String>,
+    request: Vec<String>,
+    build_context: Bytes,
 }
 
 impl Execution<'_> {
@@ -258,7 +268,8 @@ impl Execution<'_> {
         for (name, peer) in self.planned.peers.clone() {
             if self.planned.reports.contains_key(&name) {
                 let security = self.security.clone();
-                pending.spawn(async move { (name, fetch_report(&peer.address, security.as_deref()).await) });
+                let route = self.member.route_to(&peer.address);
+                pending.spawn(async move { (name, fetch_report(&route, security.as_deref()).await) });
             }
         }
         let mut survey = self.planned.clone();
@@ -290,7 +301,8 @@ impl Execution<'_> {
             let Some(peer) = self.planned.peers.get(&name).cloned() else {
                 continue;
             };
-            let order = Response::Order(name.clone(), instruction).encode();
+            let attachment = self.attachment_for(&instruction);
+            let order = Response::Order(name.clone(), instruction, attachment).encode();
             let voucher = Voucher::issue(&self.member.data_dir, INSTRUCTION, order).await?;
             let request = Request::Instruct {
                 name: self.member.name.clone(),
@@ -298,8 +310,9 @@ impl Execution<'_> {
                 token: voucher.token,
             };
             let security = self.security.clone();
+            let route = self.member.route_to(&peer.address);
             pending.spawn(async move {
-                let result = call(&peer.address, security.as_deref(), &request, CALLBACK_TIMEOUT).await;
+                let result = call_by(&route, security.as_deref(), &request, CALLBACK_TIMEOUT).await;
                 drop(voucher);
                 (name, result)
             });
@@ -312,6 +325,16 @@ impl Execution<'_> {
             };
         }
         Ok(())
+    }
+
+    fn attachment_for(&self, instruction: &Instruction) -> Attachment {
+        let mut attachment = Attachment::default();
+        if matches!(instruction, Instruction::Fence { .. }) {
+            attachment.request.clone_from(&self.request);
+        } else if matches!(instruction, Instruction::Build(_)) {
+            attachment.build_context = self.build_context.clone();
+        }
+        attachment
     }
 
     fn state_of(&self, name: &str, survey: &Survey) -> String {

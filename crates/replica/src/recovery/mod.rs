@@ -36,6 +36,7 @@ mod surveying;
 mod voucher;
 
 use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,8 +45,8 @@ use bytes::Bytes;
 use quorate_node::recovery::wire::{Request, Response};
 pub use quorate_node::recovery::{
     Aborted, Action, Activity, Build, BuildInput, Condition, Coordinator, Data, Fence, Instruction, Intent,
-    LogSummary, Loss, MemberReport, Peer, Plan, PlanError, Rebuild, Rejoin, Site, Slot, Source, SourceId,
-    Stage, Step, Survey, Unreachable, plan, start_over,
+    Interrupted, Liveness, LogSummary, Loss, MemberReport, Peer, Plan, PlanError, Rebuild, Rejoin, Site,
+    Slot, Source, SourceId, Stage, Step, Survey, Unreachable, plan, start_over,
 };
 #[doc(hidden)]
 pub use quorate_node::recovery::{inspect, wire};
@@ -59,7 +60,7 @@ use self::voucher::Voucher;
 use crate::config::Plaintext;
 use crate::managed::Managed;
 use crate::tls::Security;
-use crate::transport::recovery::{CallError, call};
+use crate::transport::recovery::{CallError, Route, call_by};
 use crate::{Config, PeerCredentials, StartError};
 
 /// The member on this machine, on whose behalf a cluster is surveyed and recovered. Its process may be stopped.
@@ -78,7 +79,7 @@ pub struct LocalMember {
     pub credentials: PeerCredentials,
     /// As [`Config::plaintext_peers`].
     pub plaintext_peers: Plaintext,
-    /// The address (`host:port`) to listen on while its process is stopped. Defaults to its address in `peers`.
+    /// The address (`host:port`) on which it listens. Defaults to its address in `peers`.
     pub listen: Option<String>,
 }
 
@@ -173,7 +174,14 @@ impl LocalMember {
         request: &Request,
         limit: Duration,
     ) -> Result<Bytes, RecoveryError> {
-        let error = match call(address, self.security()?.as_deref(), request, limit).await {
+        let error = match call_by(
+            &self.route_to(address),
+            self.security()?.as_deref(),
+            request,
+            limit,
+        )
+        .await
+        {
             Ok(Response::Done(payload)) => return Ok(payload),
             Ok(_) => CallError::Unexpected,
             Err(error) => error,
@@ -182,6 +190,18 @@ impl LocalMember {
             address: address.to_owned(),
             reason: error.to_string(),
         })
+    }
+
+    fn route_to(&self, address: &str) -> Route {
+        let is_own = self.own_peer().is_ok_and(|own| own.address == address);
+        let listen = self
+            .listen
+            .as_deref()
+            .filter(|listen| is_own && *listen != address);
+        Route {
+            address: address.to_owned(),
+            fallback: listen.map(with_loopback_for_wildcard),
+        }
     }
 
     fn own_peer(&self) -> Result<&Peer, StartError> {
@@ -199,6 +219,18 @@ impl LocalMember {
         let open =
             |tls| Security::open_outgoing(tls, client_pair.as_ref(), self.plaintext_peers).map(Arc::new);
         Ok(tls.as_ref().map(open).transpose()?)
+    }
+}
+
+fn with_loopback_for_wildcard(listen: &str) -> String {
+    match listen.parse() {
+        Ok(SocketAddr::V4(any)) if any.ip().is_unspecified() => {
+            format!("{}:{}", Ipv4Addr::LOCALHOST, any.port())
+        }
+        Ok(SocketAddr::V6(any)) if any.ip().is_unspecified() => {
+            format!("[{}]:{}", Ipv6Addr::LOCALHOST, any.port())
+        }
+        Ok(_) | Err(_) => listen.to_owned(),
     }
 }
 

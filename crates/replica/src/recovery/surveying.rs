@@ -15,13 +15,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
-    Activity, CALL_TIMEOUT, Gate, LocalMember, MemberReport, Peer, RETRY_PAUSE, RecoveryError, Slot,
-    SourceId, Survey, Unreachable,
+    Activity, CALL_TIMEOUT, Gate, Liveness, LocalMember, MemberReport, Peer, RETRY_PAUSE, RecoveryError,
+    Slot, SourceId, Survey, Unreachable,
 };
 use crate::managed::blocking;
 use crate::storage;
 use crate::tls::Security;
-use crate::transport::recovery::{CallError, answers_older_requests, call};
+use crate::transport::recovery::{CallError, Route, answers_older_requests, call_by};
 
 /// The reason why a member has no report.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,6 +36,19 @@ pub(super) enum NoReport {
     Locked(String),
     #[error("the member is stopped, and its data cannot be read: {0}")]
     Unreadable(String),
+}
+
+impl NoReport {
+    fn liveness(&self) -> Liveness {
+        match self {
+            Self::Call(CallError::Unreached(_)) | Self::Unreadable(_) => Liveness::Absent,
+            Self::Call(CallError::NotSent(_) | CallError::Silent) => Liveness::Unknown,
+            Self::Call(CallError::Failed(_) | CallError::Refused(_) | CallError::Unexpected)
+            | Self::OlderRelease
+            | Self::OtherName(_)
+            | Self::Locked(_) => Liveness::Running,
+        }
+    }
 }
 
 /// The outcome for each surveyed address.
@@ -94,7 +107,13 @@ impl LocalMember {
         let addresses = Vec::from_iter(remote.map(|peer| &peer.address));
         let has_answer = addresses
             .iter()
-            .any(|address| answers.get(*address).is_some_and(Result::is_ok));
+            .filter_map(|address| answers.get(*address))
+            .any(|answer| {
+                answer
+                    .as_ref()
+                    .err()
+                    .is_none_or(|error| error.liveness() == Liveness::Running)
+            });
         if has_answer { Vec::new() } else { addresses }
     }
 
@@ -120,8 +139,9 @@ impl LocalMember {
             for address in learned.drain(..) {
                 if asked.len() < MAX_ADDRESSES && asked.insert(address.clone()) {
                     let security = security.clone();
+                    let route = self.route_to(&address);
                     pending.spawn(async move {
-                        let answer = fetch_report(&address, security.as_deref()).await;
+                        let answer = fetch_report(&route, security.as_deref()).await;
                         (address, answer)
                     });
                 }
@@ -154,7 +174,7 @@ impl LocalMember {
             return Ok(());
         }
         // The node may have stopped or restarted since it answered.
-        let answer = fetch_report(&self.own_peer()?.address, security).await;
+        let answer = fetch_report(&self.route_to(&self.own_peer()?.address), security).await;
         if runs_node(&answer) && is_unlocked().await {
             return Err(RecoveryError::OtherDirectory(self.data_dir.clone()));
         }
@@ -166,8 +186,10 @@ impl LocalMember {
         address: String,
         security: Option<Arc<Security>>,
     ) -> (String, Result<MemberReport, NoReport>) {
-        let answer = match fetch_report(&address, security.as_deref()).await {
-            Err(NoReport::Call(CallError::Unreached(reason))) => self.read_directory(reason).await,
+        let answer = match fetch_report(&self.route_to(&address), security.as_deref()).await {
+            Err(NoReport::Call(CallError::Unreached(reason) | CallError::NotSent(reason))) => {
+                self.read_directory(reason).await
+            }
             answer => answer.and_then(|report| check_name(&self.name, report)),
         };
         (address, answer)
@@ -213,9 +235,19 @@ impl LocalMember {
                 add_member(&mut survey, answers, name, peer);
             }
             if survey.peers.len() == count {
-                return Ok(survey);
+                break;
             }
         }
+
+        for address in self.silent_site(answers) {
+            let is_silent = matches!(answers.get(address), Some(Err(NoReport::Call(CallError::Silent))));
+            if is_silent
+                && let Some((name, _)) = survey.peers.iter().find(|(_, peer)| peer.address == *address)
+            {
+                survey.liveness.insert(name.clone(), Liveness::Absent);
+            }
+        }
+        Ok(survey)
     }
 
     /// Returns the processes at former members' addresses, unless an unrelated cluster has taken an address over.
@@ -259,11 +291,14 @@ pub(super) fn record(survey: &mut Survey, name: &str, answer: Result<MemberRepor
         Ok(report) => {
             survey.reports.insert(name.to_owned(), report);
         }
-        Err(error) => survey.unreachable.push(Unreachable {
-            id: SourceId::Member(name.to_owned(), Slot::Current),
-            reason: error.to_string(),
-            is_older_release: error == NoReport::OlderRelease,
-        }),
+        Err(error) => {
+            survey.liveness.insert(name.to_owned(), error.liveness());
+            survey.unreachable.push(Unreachable {
+                id: SourceId::Member(name.to_owned(), Slot::Current),
+                reason: error.to_string(),
+                is_older_release: error == NoReport::OlderRelease,
+            });
+        }
     }
 }
 
@@ -298,14 +333,14 @@ fn is_in_transition(answer: &Result<MemberReport, NoReport>) -> bool {
 }
 
 pub(super) async fn fetch_report(
-    address: &str,
+    route: &Route,
     security: Option<&Security>,
 ) -> Result<MemberReport, NoReport> {
     let begun = Instant::now();
     let mut was_running = false;
     loop {
         let limit = CALL_TIMEOUT.saturating_sub(begun.elapsed());
-        let error = match call(address, security, &Request::Report, limit).await {
+        let error = match call_by(route, security, &Request::Report, limit).await {
             Ok(Response::Report(report)) => return Ok(*report),
             Ok(_) => CallError::Unexpected,
             Err(error) => error,
@@ -315,8 +350,12 @@ pub(super) async fn fetch_report(
             if was_running {
                 return Err(NoReport::OlderRelease);
             }
-            was_running =
-                timeout_at(begun + CALL_TIMEOUT, answers_older_requests(address, security)).await == Ok(true);
+            was_running = timeout_at(
+                begun + CALL_TIMEOUT,
+                answers_older_requests(&route.address, security),
+            )
+            .await
+                == Ok(true);
             if was_running {
                 continue;
             }

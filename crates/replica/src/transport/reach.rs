@@ -111,6 +111,11 @@ impl Hosts {
         self.host(address).send_modify(|host| host.caller = caller);
     }
 
+    /// True if a lookup of `address` has started and has not finished.
+    pub(super) fn is_resolving(&self, address: &str) -> bool {
+        self.host(address).borrow().is_lookup_running
+    }
+
     fn host(&self, address: &str) -> watch::Sender<Host> {
         self.hosts.lock().entry(address.to_owned()).or_default().clone()
     }

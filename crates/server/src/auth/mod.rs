@@ -9,6 +9,7 @@ mod attempts;
 mod audit;
 pub(crate) mod bootstrap;
 mod certificate;
+mod current_access;
 mod gate;
 mod rights;
 mod root_password;
@@ -16,6 +17,8 @@ mod root_password;
 pub(crate) use attempts::LoginLimiter;
 pub(crate) use audit::{About, Ended, Record, Who, audit_login, is_audited};
 pub(crate) use certificate::CertificateCheck;
+pub use current_access::current_access;
+pub(crate) use current_access::serve_current_access;
 pub(crate) use gate::{Session, session, user_of};
 pub(crate) use quorate_auth::{
     AuthConfig, AuthTokenError, Passwords, ProvenPasswords, Token, Tokens, own_time,

@@ -66,6 +66,7 @@ impl KvMachine {
             Query::User(caller, user) => Answer::User(auth.user(&caller, &user)),
             Query::Users(caller) => Answer::Users(auth.users(&caller)),
             Query::Role(caller, role) => Answer::Role(auth.role(&caller, &role)),
+            Query::Access => Answer::Access(Box::new(auth.into())),
             Query::Roles(caller) => Answer::Roles(auth.roles(&caller)),
             Query::Members => Answer::Members(self.keyspace.members().cloned().collect()),
             Query::Pairing => Answer::Pairing(Box::new(self.keyspace.pairing().cloned().unwrap_or_default())),
@@ -263,6 +264,7 @@ fn refusal_while_loading(query: &Query) -> Option<Answer> {
         | Query::Users(_)
         | Query::Role(..)
         | Query::Roles(_)
+        | Query::Access
         | Query::Members
         | Query::Alarms
         | Query::Pairing

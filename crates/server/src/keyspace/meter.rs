@@ -104,7 +104,9 @@ impl Meter {
             }
             Answer::Nothing | Answer::Leases(_) | Answer::Lease(_) | Answer::GuaranteedTtl(_) => return,
             Answer::Password(_) | Answer::May(_) | Answer::Unwatchable(_) => return,
-            Answer::User(_) | Answer::Users(_) | Answer::Role(_) | Answer::Roles(_) => return,
+            Answer::User(_) | Answer::Users(_) | Answer::Role(_) | Answer::Roles(_) | Answer::Access(_) => {
+                return;
+            }
             Answer::Members(_)
             | Answer::Alarms(_)
             | Answer::Pairing(_)

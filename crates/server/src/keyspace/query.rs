@@ -64,6 +64,8 @@ pub(crate) enum Query {
     Role(Caller, RoleName),
     /// Lists all roles.
     Roles(Caller),
+    /// Copies all users and roles, including the password hashes.
+    Access,
     /// Lists the members that have published their entries.
     Members,
     /// Lists the active alarms.
@@ -114,6 +116,7 @@ pub(crate) enum Answer {
     Users(Result<Vec<UserName>, Error>),
     Role(Result<Vec<Permission>, Error>),
     Roles(Result<Vec<RoleName>, Error>),
+    Access(Box<quorate_kv::AccessList>),
     Members(Vec<Member>),
     Alarms(Vec<Alarm>),
     Pairing(Box<Pairing>),

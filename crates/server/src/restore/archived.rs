@@ -7,18 +7,20 @@ use quorate_backup::{Archived, Origin};
 use quorate_kv::RevisionBump;
 
 use super::{
-    RestoreError, Restored, Salt, Staging, StoredKeyspace, ancestry_after, begin_cluster, conclude, stage,
+    AccessRule, RestoreError, Restored, Salt, Staging, StoredKeyspace, ancestry_after, begin_cluster,
+    conclude, stage,
 };
 use crate::config::ServerConfig;
 use crate::remedy::REVISION_BUMP;
 
-/// The options of a restore from a continuous backup.
+/// The options of a restore from a continuous backup. An earlier state gets the newest users and roles in the backup.
 #[derive(Clone, Debug)]
 pub struct ArchiveRestore {
     archive: ArchiveConfig,
     goal: Goal,
     bump: Bump,
     revision_floor: u64,
+    access: Option<AccessRule>,
     member: ServerConfig,
 }
 
@@ -48,6 +50,7 @@ impl ArchiveRestore {
             goal,
             bump,
             revision_floor: 0,
+            access: None,
             member,
         }
     }
@@ -56,6 +59,14 @@ impl ArchiveRestore {
     #[must_use]
     pub fn revision_floor(mut self, revision: u64) -> ArchiveRestore {
         self.revision_floor = revision;
+        self
+    }
+
+    /// Selects the users and roles of the new cluster. With `None`, they are the newest ones in the backup.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn access(mut self, rule: Option<AccessRule>) -> ArchiveRestore {
+        self.access = rule;
         self
     }
 
@@ -81,10 +92,21 @@ impl ArchiveRestore {
     ) -> Result<(Restored, Origin), RestoreError> {
         let path = staging.path();
         let scratch = Scratch::within(&path).map_err(|source| RestoreError::Io { path, source })?;
-        let archived = Archived::read(archive, self.goal, &scratch, watch)?;
+        let mut archived = Archived::read(archive, self.goal, &scratch, watch)?;
+        let restored_access = archived.state.access();
+        if let Some(rule) = &self.access {
+            archived.state.set_access(rule.apply(restored_access.clone()));
+        } else if let Some(warning) = archived.keep_latest_access(archive, self.goal, &scratch, watch) {
+            tracing::warn!("{warning}");
+        }
 
         let bump = self.revision_bump(&archived);
-        let salt = Salt::of_state(archived.source, &archived.state, bump);
+        let mut salt = Salt::of_state(archived.source, &archived.state, bump);
+        // The users can change between two members' restores. Those members must then refuse each other.
+        let access = archived.state.access();
+        if access != restored_access {
+            salt = salt.with_access(&access);
+        }
         let ancestry = ancestry_after(archived.state.position());
         let restored = begin_cluster(
             staging,

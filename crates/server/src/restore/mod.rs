@@ -4,6 +4,7 @@
 //! - All initial members must be restored from the same file with the same options. Their ids depend on both,
 //!   so the members of the old cluster cannot be mistaken for those of the new one.
 
+mod access;
 mod archived;
 mod salt;
 
@@ -22,6 +23,7 @@ use quorate_backup::{Backup, BackupError, HashCheck, OfflineState, Position, imp
 use quorate_kv::{Import, Keyspace, RevisionBump, Storage};
 use thiserror::Error;
 
+pub use access::AccessRule;
 pub use archived::{ArchiveRestore, Bump};
 pub(crate) use salt::Salt;
 
@@ -124,6 +126,7 @@ impl Restore {
             },
             member: self.member.clone(),
             is_closed: false,
+            access: AccessRule::restored(),
         })
     }
 }
@@ -137,6 +140,7 @@ pub struct CheckedRestore {
     member: ServerConfig,
     warning: Option<String>,
     is_closed: bool,
+    access: AccessRule,
     ancestry: Ancestry,
 }
 
@@ -150,6 +154,12 @@ impl CheckedRestore {
     /// Makes the new cluster refuse writes and keep its leases, so that it can follow the cluster of the backup.
     pub fn close(&mut self) {
         self.is_closed = true;
+    }
+
+    /// Selects the users and roles of the new cluster. By default, they are those in the file.
+    #[doc(hidden)]
+    pub fn set_access(&mut self, rule: AccessRule) {
+        self.access = rule;
     }
 
     /// Raises the revision above `revision`, which clients may have seen, in addition to the requested bump.
@@ -174,6 +184,8 @@ impl CheckedRestore {
             let imported = import::store(backup, self.keys, self.bump, Storage::new(segments), stop);
             let mut imported =
                 imported.map_err(|error| io::Error::other(refusal.insert(error).to_string()))?;
+            let access = self.access.apply(imported.keyspace.auth().into());
+            imported.keyspace.set_access(access);
             if self.is_closed {
                 imported.keyspace.close();
             }

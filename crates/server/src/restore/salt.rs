@@ -16,7 +16,7 @@
 //! ```
 
 use quorate_backup::OfflineState;
-use quorate_kv::RevisionBump;
+use quorate_kv::{AccessList, RevisionBump};
 use sha2::{Digest, Sha256};
 
 /// A salt as hexadecimal digits.
@@ -46,6 +46,15 @@ impl Salt {
     /// The salt for the same state in a cluster that is to follow another.
     pub(super) fn of_closed(&self) -> Salt {
         Salt::of(&Sha256::digest(&self.0).into(), RevisionBump::default())
+    }
+
+    /// The salt for the same state with other users and roles.
+    pub(super) fn with_access(&self, list: &AccessList) -> Salt {
+        let digest = Sha256::new()
+            .chain_update(&self.0)
+            .chain_update(list.encode())
+            .finalize();
+        Salt::of(&digest.into(), RevisionBump::default())
     }
 
     pub(crate) fn as_str(&self) -> &str {

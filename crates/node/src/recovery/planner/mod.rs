@@ -21,7 +21,7 @@ use super::{Action, Activity, Intent, MemberReport, Plan, PlanError, Slot, Sourc
 ///
 /// # Errors
 /// Fails if no recovery is needed or possible, or if the operator has to choose between sources.
-pub fn plan(survey: &Survey, intent: &Intent) -> Result<Plan, PlanError> {
+pub(super) fn plan(survey: &Survey, intent: &Intent) -> Result<Plan, PlanError> {
     let is_repeated = repetition::is_repeated(survey, intent);
     let is_unfinished = survey.has_unfinished_rebuild();
     // Once a member has joined the new cluster, its name stands for that cluster and all its writes.
@@ -38,10 +38,10 @@ pub fn plan(survey: &Survey, intent: &Intent) -> Result<Plan, PlanError> {
     }
 }
 
-/// Like [`plan`], but also if the same request has already created the cluster, or another recovery is unfinished.
+/// Like [`plan`](super::plan), but also if the same request has already created the cluster, or another recovery is unfinished.
 ///
 /// # Errors
-/// See [`plan`].
+/// See [`plan`](super::plan).
 pub fn start_over(survey: &Survey, intent: &Intent) -> Result<Plan, PlanError> {
     // A busy member may have the newest data without reporting it.
     if let Some((name, _)) = survey
@@ -71,7 +71,7 @@ impl Plan {
     /// Plans the same request from a later survey. A source that no member holds must have been restored by then.
     ///
     /// # Errors
-    /// See [`plan`].
+    /// See [`plan`](super::plan).
     pub fn revise(&self, survey: &Survey) -> Result<Self, PlanError> {
         // The restored data already occupies the space that the plan asked for.
         let mut survey = survey.clone();

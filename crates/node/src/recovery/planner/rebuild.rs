@@ -14,6 +14,7 @@ pub(super) fn plan(survey: &Survey, candidates: &[&Source]) -> Result<Plan, Plan
     if let Some(member) = survey.unreachable.iter().find(|member| member.is_older_release) {
         return Err(PlanError::OlderRelease(member.id.clone()));
     }
+    survey.check_missing_members()?;
 
     let sources = survey.sources();
     let active_site = sites::active_site(survey, candidates.first().ok_or(PlanError::NoSource)?, &sources);

@@ -3,6 +3,7 @@
 mod coordinator;
 mod directories;
 mod planner;
+mod refusals;
 
 use quorate_raft::{Configuration, EntryId, Index, MemberKind, NodeId, Term};
 
@@ -35,6 +36,7 @@ fn fence_format_is_stable_and_detects_corruption() {
     let fence = Fence {
         attempt: attempt(2),
         is_inherited: true,
+        requests: [].into(),
         builders: [(attempt(1), "a".to_owned()), (attempt(2), "two words".to_owned())].into(),
         rejoin: Some(Rejoin {
             cluster: NEW,
@@ -48,6 +50,15 @@ fn fence_format_is_stable_and_detects_corruption() {
         Fence::format,
         Fence::parse,
     );
+}
+
+#[test]
+fn fence_format_with_requests_is_stable_and_detects_corruption() {
+    let mut fence = Fence::new(attempt(1));
+    fence.record_request(&["--keep".to_owned(), "/two words\n.db".to_owned()]);
+    fence.attempt = attempt(2);
+    fence.record_request(&[]);
+    check_format("fence-v2.txt", &[fence], Fence::format, Fence::parse);
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! The wire format of an [`Instruction`] and the name of its recipient.
 
-use super::{Response, SITES, address, ancestry, code_of, name, variant_of};
+use bytes::Bytes;
+
+use super::{Attachment, Response, SITES, address, ancestry, code_of, name, variant_of};
 use crate::codec::DecodeError;
 use crate::codec::frame::ClusterId;
 use crate::recovery::{Build, BuildInput, Instruction, Slot};
@@ -16,10 +18,14 @@ pub(super) struct WireOrder {
     attempt_nonce: u64,
     #[prost(oneof = "Kind", tags = "4, 5, 6, 7, 8, 9, 10")]
     kind: Option<Kind>,
+    #[prost(string, repeated, tag = "11")]
+    request: Vec<String>,
+    #[prost(bytes = "bytes", tag = "12")]
+    build_context: Bytes,
 }
 
 impl WireOrder {
-    pub(super) fn of(recipient: &str, instruction: &Instruction) -> Self {
+    pub(super) fn of(recipient: &str, instruction: &Instruction, attachment: &Attachment) -> Self {
         let (attempt, kind) = match instruction.clone() {
             Instruction::Probe => (NO_ATTEMPT, Kind::Probe(())),
             Instruction::Fence { attempt, builder } => (attempt, Kind::Fence(WireFence { builder })),
@@ -50,6 +56,8 @@ impl WireOrder {
             attempt_number: attempt.number,
             attempt_nonce: attempt.nonce,
             kind: Some(kind),
+            request: attachment.request.clone(),
+            build_context: attachment.build_context.clone(),
         }
     }
 
@@ -76,7 +84,11 @@ impl WireOrder {
                 Instruction::Switchover(ClusterId(wire.cluster), variant_of(&SITES, wire.site)?)
             }
         };
-        Ok(Response::Order(name(self.recipient)?, instruction))
+        let attachment = Attachment {
+            request: self.request,
+            build_context: self.build_context,
+        };
+        Ok(Response::Order(name(self.recipient)?, instruction, attachment))
     }
 }
 

@@ -72,11 +72,21 @@ pub enum Response {
     /// The state of the process and its data.
     Report(Box<MemberReport>),
     /// The name of a member, and the instruction for it.
-    Order(String, Instruction),
+    Order(String, Instruction, Attachment),
     /// The identity with which the process would join.
     Applicant(Applicant),
     /// A committed configuration that includes the applicant.
     Admitted(Box<Configuration>),
+}
+
+/// What the operator's tool sends along with an instruction. Release 0.2.2 ignores it.
+#[derive(Clone, Default, PartialEq, Eq, derive_more::Debug)]
+pub struct Attachment {
+    /// For a fence: the [request](super::Coordinator::request) to record.
+    pub request: Vec<String>,
+    /// For a build: bytes for the application's builder, which may be confidential.
+    #[debug(skip)]
+    pub build_context: Bytes,
 }
 
 impl Request {
@@ -140,7 +150,9 @@ impl Response {
             Self::Refused(reason) => ResponseKind::Refused(reason.clone()),
             Self::Done(payload) => ResponseKind::Done(payload.clone()),
             Self::Report(report) => ResponseKind::Report(Box::new(WireReport::of(report))),
-            Self::Order(name, instruction) => ResponseKind::Order(Box::new(WireOrder::of(name, instruction))),
+            Self::Order(name, instruction, attachment) => {
+                ResponseKind::Order(Box::new(WireOrder::of(name, instruction, attachment)))
+            }
             Self::Applicant(applicant) => ResponseKind::Applicant(WireApplicant {
                 name: applicant.name.clone(),
                 cluster: applicant.cluster.0,

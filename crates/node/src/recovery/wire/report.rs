@@ -29,6 +29,9 @@ pub(super) struct WireReport {
     waiting: Option<String>,
     #[prost(string, tag = "10")]
     version: String,
+    /// Replaces `fence` if the fence has requests.
+    #[prost(string, optional, tag = "11")]
+    fence_with_requests: Option<String>,
 }
 
 impl WireReport {
@@ -38,7 +41,12 @@ impl WireReport {
             is_managed: report.is_managed,
             peers: report.peers.iter().map(WirePeer::of).collect(),
             activity: code_of(&ACTIVITIES, &report.activity),
-            fence: report.fence.as_ref().map(Fence::format),
+            fence: report.fence.as_ref().map(Fence::format_without_requests),
+            fence_with_requests: report
+                .fence
+                .as_ref()
+                .filter(|fence| !fence.requests.is_empty())
+                .map(Fence::format),
             failure: report.failure.clone(),
             data: report.data.iter().map(WireData::of).collect(),
             free_bytes: report.free_bytes,
@@ -57,7 +65,12 @@ impl WireReport {
                 .map(WirePeer::checked)
                 .collect::<Result<_, _>>()?,
             activity: variant_of(&ACTIVITIES, self.activity)?,
-            fence: self.fence.as_deref().map(fence).transpose()?,
+            fence: self
+                .fence_with_requests
+                .or(self.fence)
+                .as_deref()
+                .map(fence)
+                .transpose()?,
             failure: self.failure.as_deref().map(printable),
             data: self
                 .data

@@ -48,25 +48,23 @@ fn report() -> MemberReport {
     }
 }
 
+fn order(instruction: Instruction) -> Response {
+    Response::Order("a".into(), instruction, Attachment::default())
+}
+
 fn fence_with(builder: &str) -> Response {
-    Response::Order(
-        "a".into(),
-        Instruction::Fence {
-            attempt: ATTEMPT,
-            builder: Some(builder.into()),
-        },
-    )
+    order(Instruction::Fence {
+        attempt: ATTEMPT,
+        builder: Some(builder.into()),
+    })
 }
 
 fn rejoin_at(peer: &str) -> Response {
-    Response::Order(
-        "a".into(),
-        Instruction::Rejoin {
-            attempt: ATTEMPT,
-            cluster: CLUSTER,
-            peers: [peer.into()].into(),
-        },
-    )
+    order(Instruction::Rejoin {
+        attempt: ATTEMPT,
+        cluster: CLUSTER,
+        peers: [peer.into()].into(),
+    })
 }
 
 fn build_from(input: BuildInput) -> Response {
@@ -77,7 +75,7 @@ fn build_from(input: BuildInput) -> Response {
         highest_revision: 12,
         predecessor: Some(CLUSTER),
     };
-    Response::Order("a".into(), Instruction::Build(Box::new(build)))
+    order(Instruction::Build(Box::new(build)))
 }
 
 #[test]
@@ -113,9 +111,9 @@ fn responses_keep_their_encoding() {
         build_from(BuildInput::Own(Slot::Current)),
         build_from(BuildInput::Own(Slot::SetAside(0))),
         rejoin_at("b:2380"),
-        Response::Order("a".into(), Instruction::Resume(ATTEMPT)),
-        Response::Order("a".into(), Instruction::Cancel(ATTEMPT)),
-        Response::Order("a".into(), Instruction::Switchover(CLUSTER, Site::Standby)),
+        order(Instruction::Resume(ATTEMPT)),
+        order(Instruction::Cancel(ATTEMPT)),
+        order(Instruction::Switchover(CLUSTER, Site::Standby)),
         Response::Applicant(Applicant {
             name: "b".into(),
             cluster: CLUSTER,
@@ -124,10 +122,31 @@ fn responses_keep_their_encoding() {
             is_learner: true,
         }),
         Response::Admitted(Box::new(members())),
-        Response::Order("a".into(), Instruction::Probe),
+        order(Instruction::Probe),
     ];
     check_golden(
         "recovery_responses.hex",
+        &responses.each_ref().map(Response::encode),
+    );
+    for response in responses {
+        assert_eq!(Response::decode(&response.encode()), Ok(response));
+    }
+}
+
+#[test]
+fn attachments_and_recorded_requests_keep_their_encoding() {
+    let attachment = Attachment {
+        request: vec!["--revision".into(), "7".into()],
+        build_context: "context".into(),
+    };
+    let mut report = report();
+    report.fence.as_mut().unwrap().record_request(&attachment.request);
+    let responses = [
+        Response::Report(Box::new(report)),
+        Response::Order("a".into(), Instruction::Probe, attachment),
+    ];
+    check_golden(
+        "recovery_attachments.hex",
         &responses.each_ref().map(Response::encode),
     );
     for response in responses {

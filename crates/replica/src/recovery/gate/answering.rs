@@ -164,7 +164,7 @@ impl Gate {
     }
 
     async fn follow(&self, sender: &str, order: Response) -> Result<(), Refused> {
-        let Response::Order(recipient, instruction) = order else {
+        let Response::Order(recipient, instruction, attachment) = order else {
             return Err(Refused::NoVoucher);
         };
         if recipient != self.0.name {
@@ -179,8 +179,9 @@ impl Gate {
         let sender = sender.to_owned();
         let followed = self.with_state(move |state| {
             let before = state.participant.duty();
-            state.participant.on_instruction(instruction)?;
+            state.participant.on_order(instruction, &attachment.request)?;
             if state.participant.duty() != before {
+                state.build_context = attachment.build_context;
                 state.was_instructed = true;
                 state.idle_under = None;
                 if before == Duty::Run {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use bytes::Bytes;
 use quorate_connections::LogThrottle;
 use quorate_node::managed::ROUND;
 use quorate_node::recovery::Duty;
@@ -22,7 +23,7 @@ use crate::transport::{self, Waiting};
 use crate::{Config, StartError};
 
 /// A request to turn a member's data into a new cluster with random IDs, whose only member is that member.
-#[derive(Clone, Debug)]
+#[derive(Clone, derive_more::Debug)]
 #[non_exhaustive]
 pub struct BuildJob {
     /// The data directory to replay completely. It must not be changed.
@@ -31,6 +32,10 @@ pub struct BuildJob {
     pub into: PathBuf,
     /// The highest revision in any copy of the old cluster. The new cluster must start far above it.
     pub highest_revision: u64,
+    /// Bytes from the operator's tool. The server passes the users and roles of the new cluster in them.
+    #[doc(hidden)]
+    #[debug(skip)]
+    pub context: Bytes,
 }
 
 /// The error of a build whose source is corrupt. The member then reports that, so the next plan uses other data.
@@ -125,6 +130,7 @@ impl Gate {
                             from: job.from,
                             predecessor: None,
                             revision_floor: job.highest_revision,
+                            context: job.context,
                         };
                         launcher.job(origin, &job.into)
                     };
@@ -157,6 +163,10 @@ impl Gate {
         *self.0.waiting.lock() = Some(BUILDING.into());
         let path = Build::directory(build.attempt);
         let into = self.data_dir().join(&path);
+        let context = self
+            .with_state(|state| state.build_context.clone())
+            .await
+            .map_err(StartError::from)?;
         let job: Job = match build.input {
             BuildInput::Prepared => Box::new(|| Ok(())),
             BuildInput::Own(slot) => {
@@ -165,6 +175,7 @@ impl Gate {
                     from,
                     into,
                     highest_revision: build.highest_revision,
+                    context,
                 })?
             }
         };

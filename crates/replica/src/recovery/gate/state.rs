@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_node::managed::Directory;
 use quorate_node::recovery::inspect::{self, InspectError};
 use quorate_node::recovery::{Duty, Participant};
@@ -28,6 +29,8 @@ pub(super) struct State {
     pub(super) idle_under: Option<Duty>,
     /// True if the participant has followed an instruction since the process last passed the gate.
     pub(super) was_instructed: bool,
+    /// The bytes that came with the instruction for the current duty.
+    pub(super) build_context: Bytes,
     /// The copies that no node uses, and the owner of the current data at the time at which they were read.
     cache: Option<(Option<Identity>, BTreeMap<Slot, Data>)>,
     observations: BTreeMap<(ClusterId, NodeId), Observation>,
@@ -99,6 +102,7 @@ impl State {
             directory_id,
             idle_under: None,
             was_instructed: false,
+            build_context: Bytes::new(),
             cache: None,
             observations: BTreeMap::new(),
         })

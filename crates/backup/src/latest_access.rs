@@ -1,0 +1,73 @@
+//! Finds the newest users and roles in a continuous backup, so that an earlier state does not bring back old access.
+
+use quorate::archive::{Archive, ArchiveError, Goal, Moment, Scratch, Watch};
+use quorate_kv::AccessList;
+
+use crate::Archived;
+
+impl Archived {
+    /// Replays a lineage, or else the newest one, and returns its users and roles. If the lineage is broken, they are
+    /// those before the break, which is returned too.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    #[doc(hidden)]
+    pub fn latest_access(
+        archive: &Archive,
+        lineage: Option<u64>,
+        scratch: &Scratch,
+        watch: &mut Watch<'_>,
+    ) -> Result<(AccessList, Option<ArchiveError>), ArchiveError> {
+        // The caller may be using `scratch` for the values of another state.
+        let scratch = Scratch::at(scratch.path().join("latest"))
+            .map_err(|error| ArchiveError::Local(error.to_string()))?;
+        let mut goal = Goal::default();
+        goal.lineage = lineage;
+        let error = match Self::read(archive, goal, &scratch, watch) {
+            Ok(latest) => return Ok((latest.state.access(), None)),
+            Err(error) => error,
+        };
+        let ArchiveError::Broken { reached, .. } = &error else {
+            return Err(error);
+        };
+        goal.moment = Moment::Revision(reached.revision);
+        Ok((
+            Self::read(archive, goal, &scratch, watch)?.state.access(),
+            Some(error),
+        ))
+    }
+
+    /// Gives this state, which was read for `goal`, the newest users and roles in the backup.
+    ///
+    /// Corruption at the end of a backup is a reason to restore an earlier state, so it results only in a warning.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn keep_latest_access(
+        &mut self,
+        archive: &Archive,
+        goal: Goal,
+        scratch: &Scratch,
+        watch: &mut Watch<'_>,
+    ) -> Option<String> {
+        if goal.moment == Moment::Latest && goal.lineage.is_none() {
+            return None;
+        }
+        let error = match Self::latest_access(archive, None, scratch, watch) {
+            Ok((latest, error)) => {
+                // A break can precede this state, if that was read from another full backup.
+                if error.is_none() || latest.status.revision > self.state.access().status.revision {
+                    self.state.set_access(latest);
+                }
+                error?
+            }
+            Err(error) => error,
+        };
+        let users = Vec::from_iter(self.state.access().users.keys().map(ToString::to_string));
+        (!users.is_empty()).then(|| {
+            format!(
+                "users {users:?} may have outdated credentials, so repeat any recent revocations and password \
+                 changes; cannot read the end of the backup: {error}"
+            )
+        })
+    }
+}
