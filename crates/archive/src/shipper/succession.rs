@@ -84,7 +84,10 @@ impl Succession {
             // Any amount of time can pass between a recovery and its first leader.
             let accounted = self.ancestry.ancestors.get(&chunk.writer.cluster);
             let has_later_entries = accounted.is_some_and(|accounted| chunk.last() > accounted.index);
-            return if has_later_entries {
+            // A lagging survivor also lacks entries, if it was recovered while the backup was unreachable. It keeps its
+            // address, unlike a drill.
+            let is_elsewhere = chunk.voters.is_away_from(&self.running.addresses);
+            return if has_later_entries && is_elsewhere {
                 Original::Continued
             } else {
                 Original::FirstSeen

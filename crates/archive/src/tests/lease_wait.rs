@@ -87,6 +87,13 @@ fn recovered_cluster_is_a_copy_if_the_original_wrote_before_its_first_start() {
 }
 
 #[test]
+fn lagging_survivor_takes_over_from_a_silent_original() {
+    let mut leader = RestoredLeader::recovered(29);
+    leader.succession.running = placement("a", 2);
+    leader.assert_waits_a_full_lease_from(HOUR);
+}
+
+#[test]
 fn lineage_that_was_closed_for_another_cluster_is_left_to_it() {
     let mut leader = RestoredLeader::waiting();
     let mut closing = leader.backup.chunk(LAST_CHUNK).next();

@@ -263,7 +263,8 @@ impl Tracker {
     fn merge_reports(&mut self, verdict: &Verdict, leader: Option<NodeId>, now: SystemTime) -> Duration {
         let own_url = Self::url_checksum(&self.url);
         let mut lag = Duration::ZERO;
-        self.seats.retain(|node, _| verdict.members.contains_key(node));
+        // Only running members count, because Linux reuses the number of a deleted network namespace.
+        self.seats.clear();
         for (node, member) in &verdict.members {
             if member.has_report {
                 self.seats.insert(*node, member.backup.seat);
