@@ -82,6 +82,7 @@ def test_drill_during_outage_does_not_replace_production_data(secure: SecureClus
     secure.kill_all()
     start_drill(secure, copy)
     recover(copy)
+    copy.issue("tester", "--prefix", "app/")
     secure.wait_for_backup(put(copy, "drill"))
     copy.kill_all()
 
@@ -93,6 +94,7 @@ def test_drill_during_outage_does_not_replace_production_data(secure: SecureClus
     assert "ALL writes that the continuous backup (lineage 2)" in recover(secure, "--keep", "backup", "--lineage", "1").text
     assert has_key(secure, "production")
     assert not has_key(secure, "drill")
+    assert "tester" not in secure.retry("credentials", "list").text
     secure.wait_for_backup(put(secure, "later"))
 
 

@@ -52,7 +52,20 @@ impl Archived {
         if goal.moment == Moment::Latest && goal.lineage.is_none() {
             return None;
         }
-        let error = match Self::latest_access(archive, None, scratch, watch) {
+        let mut latest = Self::latest_access(archive, None, scratch, watch);
+        // If two clusters write to the location, the operator has chosen one of them.
+        if goal.lineage.is_some() && matches!(latest, Err(ArchiveError::Ambiguous(_))) {
+            latest = Self::latest_access(archive, goal.lineage, scratch, watch);
+        }
+        let error = match latest {
+            Ok((latest, None)) if goal.lineage.is_some() && latest != self.state.access() => {
+                self.state.set_access(latest);
+                return Some(
+                    "using the latest users and certificates in the backup, which may be from a later lineage; if a \
+                     test cluster wrote that lineage, restore again with --restore-credentials"
+                        .to_owned(),
+                );
+            }
             Ok((latest, error)) => {
                 // A break can precede this state, if that was read from another full backup.
                 if error.is_none() || latest.status.revision > self.state.access().status.revision {

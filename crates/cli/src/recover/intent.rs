@@ -24,10 +24,10 @@ pub(super) fn of(options: &Options, survey: &Survey, data_dir: &Path) -> anyhow:
             options.keep.as_deref().is_none_or(|name| name == BACKUP),
             "--lineage selects a part of the continuous backup, so --keep cannot name another source"
         );
-        // A survey omits superseded lineages. The end of one is an earlier point in time.
+        // The survey lists the requested lineage if its end is readable. Otherwise the restore finds that end.
         let id = SourceId::Backup(options.lineage);
-        let is_current = survey.external.iter().any(|source| source.id == id);
-        return Ok(if is_current {
+        let is_listed = survey.external.iter().any(|source| source.id == id);
+        return Ok(if is_listed {
             Intent::Keep(id)
         } else {
             point_in_time(options)

@@ -159,7 +159,7 @@ fn merge(list: &mut AccessList, own: AccessList) {
     let revoked = &revoked_admins(list) | &revoked_admins(&own);
     for (name, user) in own.users {
         let merged = list.users.entry(name).or_default();
-        merged.password = user.password.or(merged.password.take());
+        merged.password = user.password;
         merged.roles.extend(user.roles);
     }
     list.roles.extend(own.roles);

@@ -38,7 +38,7 @@ pub(super) struct Access {
     is_own_backup: bool,
     /// The certificate in the cluster file.
     admin: Option<CertificateRecord>,
-    /// False if the operator wants the old users, or the plan creates no new cluster.
+    /// False if the operator wants the old users, or the plan cannot replace them.
     keeps_current: bool,
 }
 
@@ -51,7 +51,9 @@ impl Access {
         member: &LocalMember,
         options: &Options,
     ) -> Option<Self> {
-        let chosen = chosen_source(plan, survey)?;
+        let chosen = chosen_source(plan, survey, options.lineage)?;
+        let keeps_current =
+            !options.restore_credentials && plan.rebuild().is_some() && !has_old_builder(&chosen, survey);
         let file = member
             .config
             .cluster_secret()
@@ -68,7 +70,7 @@ impl Access {
             own_backup: member.options.backup.clone(),
             is_own_backup: backup_url == member.options.backup.as_ref().map(ArchiveConfig::url),
             admin: file.and_then(|file| file.settings.admin_certificate),
-            keeps_current: !options.restore_credentials && plan.rebuild().is_some(),
+            keeps_current,
         };
         // An error in the chosen source is reported by the restore.
         if !matches!(access.chosen.id, SourceId::Backup(_))
@@ -236,7 +238,16 @@ impl Access {
     }
 }
 
-fn chosen_source(plan: &Plan, survey: &Survey) -> Option<Source> {
+fn chosen_source(plan: &Plan, survey: &Survey, lineage: Option<u64>) -> Option<Source> {
+    // The plan of a point-in-time recovery names the newest lineage, whichever one is restored.
+    if lineage.is_some()
+        && let Some(source) = survey
+            .external
+            .iter()
+            .find(|source| source.id == SourceId::Backup(lineage))
+    {
+        return Some(source.clone());
+    }
     let chosen = match (plan.rebuild(), &plan.intent) {
         (Some(rebuild), _) => rebuild.source.clone(),
         (None, Intent::Keep(id)) => survey.sources().into_iter().find(|source| source.id == *id)?,
@@ -261,7 +272,10 @@ fn candidates(chosen: &Source, plan: &Plan, survey: &Survey) -> Vec<Source> {
         } else {
             source.id != chosen.id || plan.intent.is_point_in_time()
         };
-        may_be_newer && source.data.is_restorable() && !is_given_up(source, survey)
+        may_be_newer
+            && source.data.is_restorable()
+            && !is_given_up(source, survey)
+            && !is_rejected_drill(source, chosen)
     });
     sources.sort_by_key(|source| {
         (
@@ -271,6 +285,28 @@ fn candidates(chosen: &Source, plan: &Plan, survey: &Survey) -> Vec<Source> {
         )
     });
     sources
+}
+
+/// True if a member of release 0.2.2 builds the new cluster, which always has the users of that member's data.
+fn has_old_builder(chosen: &Source, survey: &Survey) -> bool {
+    let SourceId::Member(name, _) = &chosen.id else {
+        return false;
+    };
+    survey
+        .reports
+        .get(name)
+        .is_some_and(|report| report.version == "0.2.2")
+}
+
+/// True for a lineage that may be a drill, if the operator has chosen the original. The catalog marks such a lineage as
+/// accounting for none of the original's entries.
+fn is_rejected_drill(source: &Source, chosen: &Source) -> bool {
+    let ancestors = &source.data.ancestry.ancestors;
+    let accounted = chosen
+        .data
+        .cluster()
+        .and_then(|original| ancestors.get(&original));
+    matches!(source.id, SourceId::Backup(Some(_))) && accounted.is_some_and(|last| last.index.0 == 0)
 }
 
 /// True for a superseded lineage, and for data that a member has set aside and has since replaced.
