@@ -126,6 +126,17 @@ def test_backup_inside_default_data_directory_is_refused(secure, location):
         assert "is inside --data-dir a.quorate" in secure.refusal("start", "--name", "a", *flags)
 
 
+def test_member_with_an_existing_backup_inside_its_data_directory_still_starts(secure):
+    (a,) = secure.bootstrap("a", backup=True)
+    secure.wait_for_backup(secure.write(a))
+    a.stop()
+    secure.backup_directory.rename(a.data / "backup")
+    secure.backup_directory.symlink_to(a.data / "backup")
+    secure.start(a)
+    secure.verify()
+    assert "is inside --data-dir" in a.log()
+
+
 @pytest.mark.quick
 def test_renewal_keeps_file_modes(secure):
     secure.bootstrap("a")

@@ -37,10 +37,11 @@ pub(crate) struct Candidate {
 
 /// A variable does not name a [`Candidate`]. Its value is not quoted, because it may be a misplaced secret.
 #[derive(Debug, thiserror::Error)]
-#[error("{variable} does not name the cluster of {candidate}")]
+#[error("{variable} does not name the cluster of {candidate}{reason}")]
 pub(crate) struct OtherCluster {
     pub(crate) variable: &'static str,
     candidate: String,
+    reason: &'static str,
 }
 
 impl Candidate {
@@ -102,17 +103,26 @@ impl Candidate {
     /// Fails unless every variable that names a cluster names this one.
     pub(crate) fn check(&self) -> Result<(), OtherCluster> {
         // The process may have become the member's user, who cannot read the operator's credentials.
-        let variable = write_as_operator(|| self.contradicting_variable());
-        variable.map_or(Ok(()), |variable| {
+        write_as_operator(|| {
+            let Some(variable) = self.contradicting_variable() else {
+                return Ok(());
+            };
+            let is_missing =
+                variable != ENDPOINTS && value_of(variable).is_some_and(|path| !Path::new(&path).exists());
             Err(OtherCluster {
                 variable,
                 candidate: self.description.clone(),
+                reason: if is_missing {
+                    ", because it names a file that does not exist"
+                } else {
+                    ""
+                },
             })
         })
     }
 
     fn contradicting_variable(&self) -> Option<&'static str> {
-        let endpoints = value_of(ENDPOINTS).map(|list| list::urls(&[list.to_string_lossy().into_owned()]));
+        let endpoints = named_endpoints();
         if endpoints
             .as_ref()
             .is_some_and(|endpoints| !self.serves_any(endpoints))
@@ -168,6 +178,16 @@ impl Candidate {
     fn add(&mut self, host: &str, port: u16) {
         self.addresses.insert((normalize(host), port));
     }
+}
+
+/// Returns the endpoints in `ETCDCTL_ENDPOINTS`, which replace those of a credentials file.
+pub(crate) fn named_endpoints() -> Option<Vec<String>> {
+    value_of(ENDPOINTS).map(|list| list::urls(&[list.to_string_lossy().into_owned()]))
+}
+
+/// True if `QUORATE_CLUSTER_FILE` has this value.
+pub(crate) fn is_cluster_file_variable(path: &Path) -> bool {
+    value_of(CLUSTER_FILE).is_some_and(|value| value == path.as_os_str())
 }
 
 /// Returns the variable that supplies a client's endpoints, if one is set.

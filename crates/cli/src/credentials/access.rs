@@ -1,7 +1,7 @@
 //! The flags that select the cluster for `quorate credentials` and `quorate secret`.
 
 use super::survey::Survey;
-use crate::selection::Candidate;
+use crate::selection::{self, Candidate};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use quorate_ctl::admin::Admin;
@@ -12,8 +12,8 @@ use quorate_ctl::output::shell_word;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// The flags of commands that need the cluster secret. They ignore the administrator's credentials, so they still
-/// work after those have expired, or were retired or revoked.
+/// The flags of commands that need the cluster secret. They do not connect with the administrator's credentials, so
+/// they still work after those have expired, or were retired or revoked.
 #[derive(Args)]
 pub(crate) struct SecretFlags {
     /// Cluster file written by `quorate init` [default: ./cluster.conf, or else the installed cluster file]
@@ -70,7 +70,8 @@ impl SecretFlags {
     }
 
     fn names_cluster(&self) -> bool {
-        self.cluster_file.is_some() || !self.endpoints.is_empty()
+        let file = self.cluster_file.as_deref();
+        file.is_some_and(|path| !selection::is_cluster_file_variable(path)) || !self.endpoints.is_empty()
     }
 
     fn session(&self, file: &Path, mut credentials: Credentials) -> anyhow::Result<Session> {
@@ -91,8 +92,13 @@ impl AdminFlags {
         let Some(path) = &self.credentials else {
             return Ok(self.secret.open()?.0);
         };
-        let credentials = Credentials::read(path)?;
+        let mut credentials = Credentials::read(path)?;
         if self.secret.cluster_file.is_none() && !Path::new(cluster_file::FILE_NAME).exists() {
+            if self.secret.endpoints.is_empty()
+                && let Some(urls) = selection::named_endpoints()
+            {
+                credentials.endpoints = urls.iter().map(|url| https_url(url)).collect::<Result<_, _>>()?;
+            }
             return self.secret.session(path, credentials);
         }
 
