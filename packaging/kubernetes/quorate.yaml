@@ -170,7 +170,7 @@ metadata:
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
   annotations:
-    quorate/pod-checksum: "decc3d970f8663ded11d465531a9cfa92f918f8e0c085963ea23017ea0c36fc0"
+    quorate/pod-checksum: "cc092b4e0f4977b6114a338875ecc077e898f24d8b9059e983f7449813846a14"
 spec:
   replicas: 3
   serviceName: quorate-members
@@ -306,7 +306,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
-  name: quorate-tls-32b9a682
+  name: quorate-tls-27a5ec3d
   namespace: quorate
 spec:
   backoffLimit: 1000000
@@ -356,7 +356,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
-  name: quorate-setup-9cb1c939
+  name: quorate-setup-f542096c
   namespace: quorate
 spec:
   backoffLimit: 1000000
