@@ -126,6 +126,17 @@ def test_backup_inside_default_data_directory_is_refused(secure, location):
         assert "is inside --data-dir a.quorate" in secure.refusal("start", "--name", "a", *flags)
 
 
+def test_member_that_waits_without_data_is_able_to_restart(secure):
+    a, _, _ = secure.prepare("abc")
+    a.flags = ["--initial-cluster-state", "existing"]
+    secure.start(a)
+    secure.wait("the member to start", lambda: "waiting to join" in a.log())
+    file_of(a).chmod(0o644)
+    secure.wait("the problem", lambda: "will not be able to restart" in a.log())
+    file_of(a).chmod(0o600)
+    secure.wait("the problem to end", lambda: "is able to restart again" in a.log())
+
+
 def test_member_with_an_existing_backup_inside_its_data_directory_still_starts(secure):
     (a,) = secure.bootstrap("a", backup=True)
     secure.wait_for_backup(secure.write(a))

@@ -72,8 +72,8 @@ pub(super) fn outcome(outcome: &Outcome, before: &Survey, data_dir: &Path) -> St
         .iter()
         .any(|source| matches!(source.id, SourceId::Backup(_)));
     if has_backup && outcome.plan.rebuild().is_some() {
-        text += "\nThe continuous backup resumes within a minute, unless another cluster still writes to its \
-                 location; check it with `quorate status`.";
+        text += "\nIf the members have a continuous backup, it resumes within a minute, unless another cluster \
+                 still writes to its location; check it with `quorate status`.";
     }
 
     let locations = old_data(outcome, before).into_iter().map(|(name, path)| {

@@ -3,6 +3,7 @@
 //! It has no rules of its own: it repeats the steps of `quorate start` that come before a port or the data is opened.
 
 use super::Options;
+use super::cluster_file::member_list;
 use anyhow::Context;
 use quorate_server::{Server, ServerProcess};
 use std::convert::Infallible;
@@ -88,8 +89,10 @@ fn rehearse() -> anyhow::Result<()> {
     let options = crate::args::restart_options()?;
     let members_file = options.cluster.members_file.clone();
     let checked = options.check()?;
-    let members_file = members_file.filter(|_| checked.applied.is_none());
-    let process = ServerProcess::new(checked.config, checked.options, members_file)?;
+    let process = match &checked.applied {
+        Some(applied) => ServerProcess::with_members(checked.config, checked.options, member_list(applied)?),
+        None => ServerProcess::new(checked.config, checked.options, members_file)?,
+    };
     Ok(process.check()?)
 }
 

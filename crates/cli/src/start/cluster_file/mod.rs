@@ -17,7 +17,7 @@ mod validation;
 pub(crate) use addresses::{is_loopback_host, local_name};
 pub(crate) use local_route::with_local_routes;
 pub(crate) use marker::{Markers, awaits_bootstrap};
-pub(super) use running::{Phase, follow, follow_server, open_process, record_join};
+pub(super) use running::{Phase, follow, follow_server, member_list, open_process, record_join};
 pub(crate) use validation::check_contents;
 
 use super::Options;

@@ -29,13 +29,7 @@ pub(in crate::start) fn open_process(
     options.client_hosts = settings.client_hosts;
     options.admin_certificate = settings.admin_certificate;
 
-    let secret = SecretFile::open(&applied.path)?;
-    let member = applied.clone();
-    let extract = move |text: &str| {
-        let wanted = member.reload(text, &secret.current());
-        wanted.map_err(|error| crate::describe(&error))
-    };
-    let managed = Managed::from_file_with(&config.name, &applied.path, extract)?;
+    let managed = member_list(applied)?;
     let is_first_start = applied.markers().existing().is_none();
     let process = ServerProcess::with_members(config, options, managed);
     // A plaintext answer is unauthenticated, so it must not be able to block later restarts.
@@ -43,6 +37,17 @@ pub(in crate::start) fn open_process(
         process.check_peers_accept_tls()?;
     }
     Ok(process)
+}
+
+/// Opens the member list in the cluster file, which is validated again whenever it is reloaded.
+pub(in crate::start) fn member_list(applied: &Applied) -> anyhow::Result<Managed> {
+    let secret = SecretFile::open(&applied.path)?;
+    let member = applied.clone();
+    let extract = move |text: &str| {
+        let wanted = member.reload(text, &secret.current());
+        wanted.map_err(|error| crate::describe(&error))
+    };
+    Ok(Managed::from_file_with(&applied.name, &applied.path, extract)?)
 }
 
 /// Writes the marker before the member reports that it is ready. Any earlier, the bootstrap could still be abandoned,
