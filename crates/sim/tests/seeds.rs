@@ -226,3 +226,13 @@ fn profiles_name_scenarios_as_well_as_kinds() {
     let error = Scenario::of_profile("limp").unwrap_err().to_string();
     assert!(error.contains("swarm") && error.contains("limping"), "{error}");
 }
+
+/// A stalled follower returned while the leader was reading entries for the witness from its disk.
+#[test]
+fn witness_limit_applies_to_entries_that_were_read_from_the_disk() {
+    let options = Options {
+        kind: Kind::Partial,
+        ..Options::default()
+    };
+    check(700_171, &options);
+}

@@ -264,6 +264,8 @@ impl Leader {
         request: ReadLog,
         entries: Result<Vec<Entry>, LogReadError>,
     ) {
+        // A full voter may have returned during the read. `replicate` then starts again with the lower limit.
+        let is_withheld = self.is_withheld_from(core, to, request.to);
         let Some(progress) = self
             .progress
             .get_mut(&to)
@@ -272,7 +274,7 @@ impl Leader {
             return;
         };
         progress.set_reading(false);
-        if request.from != progress.next_index() {
+        if is_withheld || request.from != progress.next_index() {
             return;
         }
         match entries {

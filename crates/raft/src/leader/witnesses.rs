@@ -9,7 +9,7 @@
 //!   of the command, and the witness would forever deny its vote to the full voters' shorter logs.
 
 use crate::core::Core;
-use crate::leader::Leader;
+use crate::leader::{Leader, kind_of};
 use crate::members::membership::MemberKind;
 use crate::types::{Index, NodeId};
 
@@ -32,6 +32,13 @@ impl Leader {
         let on_all_disks = keeping_up.map(|copy| copy.durable_index).min();
         let on_any_disk = || self.full_voters(core).map(|copy| copy.durable_index).max();
         Some(on_all_disks.or_else(on_any_disk).unwrap_or(Index::ZERO))
+    }
+
+    /// True if `peer` is a witness whose acknowledgment could commit the entry at `index` with too few copies.
+    pub(super) fn is_withheld_from(&self, core: &Core, peer: NodeId, index: Index) -> bool {
+        kind_of(core, &self.removed_members, peer) == MemberKind::Witness
+            && index > core.log.commit_index()
+            && self.witness_limit(core).is_some_and(|limit| index > limit)
     }
 
     fn full_voters(&self, core: &Core) -> impl Iterator<Item = LogCopy> {
