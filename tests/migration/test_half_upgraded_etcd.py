@@ -4,10 +4,12 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from grpc_relay import grpc_relay
 from launcher import Unanswered
 from live_migration import Security, private
 from migration_checks import assert_same_data, assert_served_by_etcd
 from migration_data import add_application_user, grant_leases, put
+from operator_tools import run_command
 
 
 @pytest.fixture
@@ -75,6 +77,23 @@ def test_commands_refuse_to_request_the_authentication_status(half_upgraded):
     for command in (["ctl", "auth", "status", "--command-timeout=60s"], ["kubernetes", "setup"]):
         migration.wait_for_log(migration.spawn(*command, *flags), "etcd cluster at version 3.4")
     assert_all_members_write(migration)
+
+
+@pytest.mark.quick
+def test_members_are_asked_for_their_versions_if_the_endpoint_serves_no_http(half_upgraded, binary):
+    migration = half_upgraded()
+    upgraded, *others = migration.etcd.listed
+    with grpc_relay(upgraded) as url:
+
+        def auth_status():
+            command = [str(binary), "ctl", "auth", "status", "--endpoints", url, "--command-timeout=30s"]
+            return run_command(command, migration.quorate.variables(), code=None).text
+
+        assert "etcd cluster at version 3.4" in auth_status()
+        assert_all_members_write(migration)
+        for member in others:
+            upgrade(migration, member, upgraded.binary)
+        migration.wait("the status", lambda: "Authentication Status: false" in auth_status())
 
 
 def test_rollback_creates_no_user_with_an_empty_password(half_upgraded):

@@ -225,6 +225,11 @@ impl Client {
         &self.endpoint(self.state().index).0
     }
 
+    /// The credentials, including a password that was entered at the prompt.
+    pub(super) fn credentials(&self) -> Option<Credentials> {
+        self.settings.credentials.clone()
+    }
+
     /// The time limit of a short command.
     pub(super) fn command_timeout(&self) -> Duration {
         self.settings.command_timeout

@@ -53,9 +53,12 @@ impl Auth {
             }
             Self::Status => {
                 printer.has_no_table()?;
-                let cluster = connector::of_global(Side::Old, flags, None)?;
+                let cluster = connector::of_global(Side::Old, flags, client.credentials())?;
                 let status = async |service| {
                     let permitted = cluster.permit_auth_status(client.current_endpoint()).await;
+                    if let Err(quorate_replicator::Error::Unreachable { reason, .. }) = permitted {
+                        return Err(Status::unavailable(reason));
+                    }
                     permitted.map_err(|error| Status::unimplemented(error.to_string()))?;
                     auth(service).auth_status(AuthStatusRequest {}).await
                 };

@@ -29,7 +29,7 @@ impl Version {
     /// Reads the cluster version from etcd's `/version` page.
     fn of_page(page: &str) -> Option<Version> {
         // A proxy can switch an address to Quorate at any time, and Quorate's answer says nothing about etcd.
-        if page.contains("\"quorate\"") {
+        if is_page_of_quorate(page) {
             return None;
         }
         let (_, rest) = page.split_once("\"etcdcluster\"")?;
@@ -64,17 +64,35 @@ impl Cluster {
         Ok(confirmed.unwrap_or(own.oldest_peer()))
     }
 
-    /// Checks an endpoint before a command sends `AuthStatus` to it. The check needs no credentials.
+    /// Checks an endpoint before a command sends `AuthStatus` to it.
     ///
     /// # Errors
-    /// If the endpoint reports an etcd cluster version before 3.5.
+    /// If the endpoint belongs to an etcd cluster that is not known to have reached version 3.5.
     pub async fn permit_auth_status(&self, url: &str) -> Result<()> {
-        match self.published_version(&Address::direct(url)).await {
+        match self.etcd_version_at(Address::direct(url)).await? {
             Some(version) if version < Version::V3_5 => Err(Error::Failed(format!(
-                "cannot request the authentication status: {url} belongs to an etcd cluster at version \
-                 {version}, whose members can crash on that request; upgrade all members to etcd 3.5 first"
+                "cannot request the authentication status: {url} may belong to an etcd cluster at version \
+                 {version}, whose members can crash on that request; make sure that all members are running etcd \
+                 3.5 or later"
             ))),
             Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Returns a version that every member of the cluster at `address` has reached, or `None` for Quorate.
+    async fn etcd_version_at(&self, address: Address) -> Result<Option<Version>> {
+        if let Ok(page) = self.page(&address, "/version").await {
+            let version = Version::of_page(page.body());
+            if version.is_some() || is_page_of_quorate(page.body()) {
+                return Ok(version);
+            }
+        }
+        let member = self.member(address);
+        match member.is_etcd().await {
+            Ok(true) => member.version().await.map(Some),
+            // etcd does not know the call that identifies Quorate, so it never asks for a login.
+            Ok(false) | Err(Error::Login { .. }) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
@@ -112,13 +130,34 @@ impl Cluster {
     /// Asks each member, because a client port need not serve HTTP. Returns `None` unless all members answer.
     async fn oldest_member_version(&self) -> Result<Option<Version>> {
         let members = self.members().await?;
-        let probes = self.addresses().into_iter().map(async |address| {
+        let mut answers = self.versions_at(self.addresses()).await;
+        // The endpoints need not include every member. Tunnels do, and the listed URLs then belong to the proxies.
+        if self.tunnels.borrow().is_none() {
+            // The requests carry the token, which must not be sent in plaintext unless the operator has chosen that.
+            let allows_plaintext = self.endpoints.iter().any(|it| it.url.starts_with("http://"));
+            let remaining = members
+                .iter()
+                .filter(|member| answers.iter().all(|(id, _)| *id != member.id))
+                .flat_map(|member| &member.client_ur_ls)
+                .filter(|url| allows_plaintext || url.starts_with("https://"));
+            let addresses = remaining.map(|url| Address::direct(url)).collect();
+            answers.extend(self.versions_at(addresses).await);
+        }
+        Ok(oldest(members.iter().map(|member| member.id), &answers))
+    }
+
+    /// Returns the ID and the version of each member that answers.
+    async fn versions_at(&self, addresses: Vec<Address>) -> Vec<(u64, Version)> {
+        let probes = addresses.into_iter().map(async |address| {
             let status = self.member(address).status().await.ok()?;
             Some((status.header?.member_id, Version::parse(&status.version)?))
         });
-        let answers = Vec::from_iter(join_all(probes).await.into_iter().flatten());
-        Ok(oldest(members.iter().map(|member| member.id), &answers))
+        join_all(probes).await.into_iter().flatten().collect()
     }
+}
+
+fn is_page_of_quorate(page: &str) -> bool {
+    page.contains("\"quorate\"")
 }
 
 fn oldest(members: impl Iterator<Item = u64>, answers: &[(u64, Version)]) -> Option<Version> {
