@@ -13,6 +13,8 @@ WORKING = "127.0.0.1"
 FAILING = "127.0.0.2"
 REFUSING = "127.0.0.3"
 SILENT = "127.0.0.4"
+# Ignores the queries for one search domain.
+PARTLY_SILENT = "127.0.0.5"
 
 # The SRV targets of each domain, in order of priority. The long names do not fit into a UDP response.
 ZONES = {
@@ -55,7 +57,8 @@ class Udp(socketserver.BaseRequestHandler):
     def handle(self) -> None:
         query, listener = self.request
         server = listener.getsockname()[0]
-        if server != SILENT:
+        is_ignored = server == SILENT or (server == PARTLY_SILENT and encode_name("other.test") in query)
+        if not is_ignored:
             listener.sendto(respond(server, query, 512), self.client_address)
 
 
@@ -69,7 +72,7 @@ class Tcp(socketserver.StreamRequestHandler):
 def main() -> int:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     subprocess.run(["mount", "--bind", sys.argv[1], "/etc/resolv.conf"], check=True)
-    servers = [socketserver.UDPServer((host, 53), Udp) for host in (WORKING, FAILING, REFUSING, SILENT)]
+    servers = [socketserver.UDPServer((host, 53), Udp) for host in (WORKING, FAILING, REFUSING, SILENT, PARTLY_SILENT)]
     for server in [*servers, socketserver.TCPServer((WORKING, 53), Tcp)]:
         threading.Thread(target=server.serve_forever, daemon=True).start()
     return subprocess.run(sys.argv[2:], check=False).returncode

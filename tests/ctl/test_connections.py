@@ -92,6 +92,23 @@ def test_cluster_health_reports_each_member_during_quorum_loss(cluster):
         return errors if "quorum" in errors.get(a.client_url, "") else None
 
     assert set(cluster.wait("the cause", explained)) == {node.client_url for node in (a, b, c)}
+    defrag = run_command([str(cluster.binary), "ctl", "--endpoints", a.client_url, "defrag", "--cluster"], cluster.variables(), code=1)
+    assert "failed to fetch endpoints" in defrag.text
+
+
+def test_keep_alive_leaves_a_frozen_member_without_waiting_for_a_ping(cluster):
+    a, b, _ = cluster.enlist("abc")
+    cluster.start_all()
+    cluster.settle()
+    cluster.transfer_leadership(b)
+    lease = int(cluster.call(b, "lease/grant", {"TTL": 30})["ID"])
+    flags = ["--endpoints", f"{a.client_url},{b.client_url}", "--keepalive-time=1h"]
+    renewing = spawn_ctl(cluster, *flags, "lease", "keep-alive", f"{lease:x}")
+    cluster.wait("the first renewal", lambda: "keepalived" in renewing.log())
+
+    a.freeze()
+    renewals = renewing.log().count("keepalived")
+    cluster.wait("another renewal", lambda: renewing.log().count("keepalived") > renewals)
 
 
 def test_etcd_keeps_the_connections_of_idle_watches(new_migration):

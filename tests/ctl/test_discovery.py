@@ -6,7 +6,7 @@ import sys
 
 import name_servers
 import pytest
-from name_servers import FAILING, REFUSING, SILENT, WORKING, ZONES
+from name_servers import FAILING, PARTLY_SILENT, REFUSING, SILENT, WORKING, ZONES
 from operator_tools import run_command
 
 pytestmark = [pytest.mark.quick, pytest.mark.skipif(not shutil.which("ip"), reason="needs ip from iproute2")]
@@ -18,7 +18,7 @@ def discover(cluster, workdir, mount_namespace):
 
     def run(domain, servers):
         settings = workdir / "resolv.conf"
-        settings.write_text("search other.test cluster.local\n" + "".join(f"nameserver {it}\n" for it in servers))
+        settings.write_text("options ndots:5\nsearch other.test cluster.local\n" + "".join(f"nameserver {it}\n" for it in servers))
         wrapper = [*mount_namespace, "--net", sys.executable, name_servers.__file__, str(settings)]
         ctl = [str(cluster.binary), "ctl", "--discovery-srv", domain, "--command-timeout=1ms"]
         return run_command([*wrapper, *ctl, "endpoint", "health", "-w", "json"], cluster.variables(), code=1)
@@ -34,6 +34,7 @@ def discover(cluster, workdir, mount_namespace):
         pytest.param("small.cluster.local", [FAILING, WORKING], id="servfail"),
         pytest.param("small.cluster.local.", [REFUSING, WORKING], id="refused"),
         pytest.param("large", [SILENT, WORKING], id="timeout"),
+        pytest.param("small.cluster.local", [PARTLY_SILENT], id="search-domain-timeout"),
         pytest.param("small.cluster.local", [], id="default-server"),
     ],
 )

@@ -86,24 +86,24 @@ impl Service {
         system: &ResolverConfig,
         options: &ResolverOpts,
     ) -> Result<Vec<String>, LookupError> {
-        let name = Name::from_str_relaxed(&self.name).map_err(|_| LookupError::InvalidName)?;
+        let mut name = Name::from_str_relaxed(&self.name).map_err(|_| LookupError::InvalidName)?;
         // As in resolv.conf(5), a search list replaces the domain of the host name.
         let domain = system.domain().filter(|_| system.search().is_empty());
         let config =
             ResolverConfig::from_parts(domain.cloned(), system.search().to_vec(), vec![server.clone()]);
-        let query = async {
-            let builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default());
-            builder
-                .with_options(options.clone())
-                .build()?
-                .srv_lookup(name)
-                .await
-        };
+        let builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default());
+        let resolver = builder.with_options(options.clone()).build();
+        let resolver = resolver.map_err(|error| LookupError::Server(server.ip, Box::new(error)))?;
         // Without this limit, a dead server would cost a timeout for each search domain and each retry.
-        let lookup = match timeout(options.timeout, query)
-            .await
-            .unwrap_or(Err(NetError::Timeout))
-        {
+        let mut answer = timeout(options.timeout, resolver.srv_lookup(name.clone())).await;
+        // The server may be unresponsive for only one search domain.
+        if answer.is_err() && !name.is_fqdn() {
+            name.set_fqdn(true);
+            if let found @ Ok(Ok(_)) = timeout(options.timeout, resolver.srv_lookup(name)).await {
+                answer = found;
+            }
+        }
+        let lookup = match answer.unwrap_or(Err(NetError::Timeout)) {
             Ok(lookup) => lookup,
             Err(error) if error.is_no_records_found() => return Err(LookupError::NotFound),
             Err(error) => return Err(LookupError::Server(server.ip, Box::new(error))),

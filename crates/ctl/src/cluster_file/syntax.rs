@@ -26,14 +26,19 @@ pub(crate) fn setting_lines(lines: &[&str]) -> Vec<(usize, String)> {
     let mut settings: Vec<(usize, String)> = Vec::new();
     for (number, line) in (1..).zip(lines).filter(|(_, line)| !line.is_empty()) {
         match settings.last_mut() {
-            Some((_, previous)) if previous.ends_with([',', '\\']) && !line.contains('=') => {
+            Some((_, previous)) if is_unfinished_list(previous) && !line.contains('=') => {
                 previous.truncate(previous.trim_end_matches('\\').len());
+                previous.push(' ');
                 previous.push_str(line);
             }
             _ => settings.push((number, (*line).to_owned())),
         }
     }
     settings
+}
+
+fn is_unfinished_list(line: &str) -> bool {
+    LIST_KEYS.iter().any(|key| line.starts_with(key)) && line.ends_with([',', '\\'])
 }
 
 /// Splits a line into its key and its value without quotes. The key is a plain word, so an error may quote it.
@@ -83,6 +88,7 @@ fn is_blank(character: char) -> bool {
 }
 
 pub(super) const VERSION: u32 = 1;
+const LIST_KEYS: [&str; 2] = ["client-hosts", "endpoints"];
 const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
 /// The limit for a label in a DNS name.
 const MAX_WORD_BYTES: usize = 63;

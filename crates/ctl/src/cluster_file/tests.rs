@@ -140,6 +140,7 @@ fn lists_may_be_written_in_common_ways() {
         "x\ty",
         "x; y ; comment",
         "x,\n  y",
+        "x\\\n  y",
         "x \\\n y",
         "[\"x\", 'y']",
         "“x”, “y”",

@@ -58,7 +58,7 @@ enum EndpointCommand {
 impl Endpoints {
     pub(super) async fn run(&self, flags: &Global, printer: Printer) -> Result<(), Failure> {
         let client = Client::new(flags)?.reporting_outage();
-        let endpoints = named(&client, self.cluster).await?;
+        let endpoints = named(&client, self.cluster, WithoutQuorum::UseLocalList).await?;
         match &self.question {
             EndpointCommand::Health(_) => health(&client, endpoints, printer).await,
             EndpointCommand::Status(_) => {
@@ -88,11 +88,15 @@ impl Endpoints {
 /// # Errors
 ///
 /// If the members cannot be listed.
-pub(super) async fn named(client: &Client, cluster: bool) -> Result<Vec<String>, Failure> {
+pub(super) async fn named(
+    client: &Client,
+    cluster: bool,
+    without_quorum: WithoutQuorum,
+) -> Result<Vec<String>, Failure> {
     if !cluster {
         return Ok(client.endpoints());
     }
-    let members = members(client).await;
+    let members = members(client, without_quorum).await;
     let wrap = |text: &str| format!("failed to fetch endpoints from etcd cluster member list: {text}");
     let members = members.map_err(|failure| failure.within(wrap))?.members;
     let mut endpoints = Vec::new();
@@ -104,11 +108,21 @@ pub(super) async fn named(client: &Client, cluster: bool) -> Result<Vec<String>,
     Ok(endpoints)
 }
 
-/// Lists the members. Without a quorum, the endpoint's own list is used, so that each member can still be examined.
-async fn members(client: &Client) -> Result<MemberListResponse, Failure> {
+/// What [`named`] does during quorum loss.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum WithoutQuorum {
+    /// Uses the endpoint's own member list, so that each member can still be examined.
+    UseLocalList,
+    Fail,
+}
+
+async fn members(client: &Client, without_quorum: WithoutQuorum) -> Result<MemberListResponse, Failure> {
     let list = async |service: Service| {
         let request = |linearizable| own_member_urls(MemberListRequest { linearizable });
         let mut cluster = connection::cluster(service);
+        if without_quorum == WithoutQuorum::Fail {
+            return cluster.member_list(request(true)).await;
+        }
         let limit = QUORUM_WAIT.min(client.command_timeout() / 2);
         let current = timeout(limit, cluster.member_list(request(true))).await;
         match current {

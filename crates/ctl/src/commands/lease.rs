@@ -16,7 +16,7 @@ use quorate_etcd_api::etcdserverpb::{
 };
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::{Response, Status};
 
 /// The commands of `lease`.
@@ -138,7 +138,7 @@ pub(super) async fn revoke(client: &Client, id: i64) -> Result<(), Failure> {
 }
 
 async fn keep_alive_once(client: &Client, id: i64, printer: Printer) -> Result<(), Failure> {
-    let renewed = renew(client, id, client.command_timeout()).await;
+    let renewed = renew(client, id, client.command_timeout(), Duration::MAX).await;
     let renewed = renewed.map_err(|failure| failure.exits_with(code::BAD_CONNECTION))?;
     match renewed.ttl {
         ..=0 => Err(Failure::with(
@@ -161,10 +161,11 @@ pub(super) async fn keep_alive(
     each: impl Fn(&LeaseKeepAliveResponse) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut lives_until = Instant::now() + client.command_timeout();
+    let mut attempt_limit = Duration::MAX;
     loop {
         let left = lives_until.saturating_duration_since(Instant::now());
         let started = Instant::now();
-        let renewed = match renew(client, id, left).await {
+        let renewed = match renew(client, id, left, attempt_limit).await {
             Ok(renewed) => renewed,
             Err(_) if Instant::now() >= lives_until => return Ok(()),
             Err(failure) => return Err(failure),
@@ -175,12 +176,23 @@ pub(super) async fn keep_alive(
         lives_until = started + Duration::from_secs(ttl);
         each(&renewed)?;
         // Three times as often as needed, so that one late renewal does not end the lease.
-        sleep(Duration::from_millis(ttl.saturating_mul(1000) / 3)).await;
+        let interval = Duration::from_millis(ttl.saturating_mul(1000) / 3);
+        // A short lease would expire before a ping reveals a frozen member.
+        if client.endpoints().len() > 1 {
+            attempt_limit = interval.max(MIN_ATTEMPT_LIMIT);
+        }
+        sleep(interval).await;
     }
 }
 
-/// Renews a lease once, within `limit`. The request may be sent again, since a second renewal does no harm.
-async fn renew(client: &Client, id: i64, limit: Duration) -> Result<LeaseKeepAliveResponse, Failure> {
+/// Renews a lease once, within `limit`. After `attempt_limit`, the request is sent again to the next endpoint, since a
+/// second renewal does no harm.
+async fn renew(
+    client: &Client,
+    id: i64,
+    limit: Duration,
+    attempt_limit: Duration,
+) -> Result<LeaseKeepAliveResponse, Failure> {
     let renew = async |service| {
         let requests = tokio_stream::once(LeaseKeepAliveRequest { id });
         let mut stream = lease(service).lease_keep_alive(requests).await?.into_inner();
@@ -188,8 +200,15 @@ async fn renew(client: &Client, id: i64, limit: Duration) -> Result<LeaseKeepAli
         let answer = answer.ok_or_else(|| Status::unavailable("the lease keep-alive stream was closed"))?;
         Ok(Response::new(answer))
     };
-    client.ask_within(limit, Idempotency::Idempotent, renew).await
+    let attempt = async |service| {
+        let answer = timeout(attempt_limit, renew(service)).await;
+        answer.unwrap_or_else(|_| Err(Status::unavailable("timed out renewing the lease")))
+    };
+    client.ask_within(limit, Idempotency::Idempotent, attempt).await
 }
+
+/// A member that is only busy must not be abandoned, because reconnecting takes time too.
+const MIN_ATTEMPT_LIMIT: Duration = Duration::from_secs(2);
 
 impl Report for LeaseGrantResponse {
     fn simple(&self, text: &mut Text) {

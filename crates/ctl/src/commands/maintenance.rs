@@ -1,6 +1,6 @@
 //! `alarm`, `defrag`, `move-leader` and `downgrade`.
 
-use super::endpoint::{alarm_name, named};
+use super::endpoint::{WithoutQuorum, alarm_name, named};
 use crate::args;
 use crate::connection::{Client, Idempotency, maintenance};
 use crate::failure::{Failure, code};
@@ -122,7 +122,7 @@ impl Defrag {
         }
         let mut outcome = Ok(());
         // One after the other, since a member may be slow while it does this.
-        for endpoint in named(client, self.cluster).await? {
+        for endpoint in named(client, self.cluster, WithoutQuorum::Fail).await? {
             match defragment(&client.at(vec![endpoint.clone()])?).await {
                 Ok(()) => output::print(&format!("Finished defragmenting etcd member[{endpoint}]\n"))?,
                 Err(failure) => {

@@ -201,13 +201,8 @@ struct Session<'a> {
 impl Session<'_> {
     async fn run(mut self) -> Result<(), Failure> {
         loop {
-            match self.follow().await? {
-                status if is_unavailable(&status) => {
-                    self.client.leave(&status);
-                    sleep(RETRY_PAUSE).await;
-                }
-                status => return Err(status.into()),
-            }
+            let status = self.follow().await?;
+            fail_over(self.client, status).await?;
         }
     }
 
