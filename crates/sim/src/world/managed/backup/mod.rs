@@ -60,6 +60,8 @@ pub(in crate::world) struct ContinuousBackup {
     policy: Policy,
     /// The steps of how many loops in a hundred other steps interrupt.
     interleaving: Chance,
+    /// True if the hosts can identify their seats, so that a successor in the same place takes over without waiting.
+    has_seats: bool,
     ledger: Ledger,
     relocation: Option<Relocation>,
     rng: Rng,
@@ -159,6 +161,7 @@ impl ContinuousBackup {
                 ..Policy::with_retention(RETENTION)
             },
             interleaving: Chance::percent(*rng.pick(&[0, 20, 80])),
+            has_seats: seed % 7 < 3,
             ledger: Ledger::default(),
             relocation: None,
             parts: Vec::new(),
@@ -195,7 +198,7 @@ impl ContinuousBackup {
             },
             auto_restore: self.with_data == Backup::Restorable,
             identity,
-            seat: None,
+            seat: self.has_seats.then_some(host as u64),
             kind: None,
             disk: cluster.server(node).shared_disk(),
             clock: Box::new(move || *shared.lock()),
