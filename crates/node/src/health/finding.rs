@@ -156,7 +156,7 @@ causes! {
     CertificateEnding = "certificate_ending",
         "Renew the certificate and replace the certificate file. The member reloads the file without a \
          restart.";
-    /// A certificate has expired, or is not valid yet.
+    /// A certificate has expired, is not valid yet, or does not fit its use.
     CertificateInvalid = "certificate_invalid",
         "Check the member's system clock. If the clock is correct, replace the certificate file. The \
          member reloads the file without a restart.";
@@ -220,7 +220,8 @@ causes! {
     BackupShared = "backup_shared",
         "The backups of both clusters are preserved, and you must choose between them when you restore. \
          Stop the cluster that should not use this backup location, or give it a separate location. Then \
-         delete the directory that holds that cluster's backup lineage (timeline).";
+         move the directory of that cluster's backup lineage (timeline) elsewhere. Do not delete it, because it \
+         may also contain this cluster's earlier history.";
     /// The member has paused applying commands while it hashes, serializes or fetches a large state. Reported only
     /// for applications that use the library.
     Paused = "paused",

@@ -232,7 +232,9 @@ enum Mismatch {
     NotVoter,
     #[display("has not joined as a standby")]
     NotStandby,
-    #[display("is still named {_0:?} (restart it with the listed name, or correct the file)")]
+    #[display(
+        "is still named {_0:?} (restart it with the listed name and the same data directory, or correct the file)"
+    )]
     RecordedName(String),
     #[display("owns this data directory, but the process was started with a different name")]
     ProcessName,
