@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from fake_clock import DAY, HOUR, LIBFAKETIME, FakeClock
 from launcher import CLIENT_PORT, Node
-from operator_tools import create_authority
+from operator_tools import create_authority, run_command
 from secure_cluster import (
     SecureCluster,
     assert_certificate_rejected,
@@ -110,6 +110,26 @@ def test_client_of_a_replaced_authority_is_a_problem(secure: SecureCluster) -> N
     assert '"root" is no longer trusted' in wait_for_problem(secure, a, LOCKED_OUT)["details"][0]
     shutil.copy(secure.home / "ca.pem", trusted)
     wait_until_healthy(secure, a)
+
+
+def test_long_expired_certificate_of_an_own_authority_is_unknown(secure: SecureCluster, clock: FakeClock) -> None:
+    (a,) = secure.enlist("a")
+    configure_own_authority(secure)
+    a.wrapper = clock.wrapper
+    clock.set(30 * DAY + HOUR)
+    secure.connect_as(secure.admin)
+    secure.start(a)
+    secure.write(a)
+
+    for user, days in [("former", "1"), ("recent", "30")]:
+        credentials = shutil.copytree(secure.admin, secure.home / user)
+        issuer = ["-CA", f"{secure.home}/ca.pem", "-CAkey", f"{secure.home}/ca.key"]
+        files = ["-key", f"{credentials}/client-key.pem", "-out", f"{credentials}/client.pem"]
+        contents = ["-subj", f"/CN={user}", "-days", days, "-addext", "basicConstraints=CA:FALSE"]
+        run_command(["openssl", "req", "-x509", *issuer, *files, *contents], secure.variables())
+        assert_certificate_rejected(secure, a, CLIENT_PORT, credentials)
+    (detail,) = wait_for_problem(secure, a, LOCKED_OUT)["details"]
+    assert '"recent" has expired' in detail
 
 
 def test_unknown_and_revoked_clients_change_nothing(secure: SecureCluster, clock: FakeClock, foreign: Path) -> None:

@@ -1,5 +1,6 @@
 //! One member of a cluster: its start, its stop and its addresses.
 
+mod certificate_renewal;
 mod error;
 pub(crate) mod health;
 mod options;
@@ -258,7 +259,7 @@ impl Server {
         use quorate::health::{Cause, Effect, Finding};
 
         let replica = self.node.replica();
-        let detail = problem.map(|problem| format!("could not restart: {problem}"));
+        let detail = problem.map(|problem| format!("would fail to restart: {problem}"));
         let finding =
             detail.map(|detail| Finding::new(replica.node(), Cause::CannotRestart, Effect::Warning, detail));
         replica.set_findings("settings", Vec::from_iter(finding));
@@ -446,6 +447,7 @@ impl Server {
         self.spawn(readiness::prepare(node(), own, ready));
         self.spawn(bootstrap::maintain(node()));
         self.spawn(health::follow_token_keys(node()));
+        self.spawn(certificate_renewal::follow(node()));
         self.spawn(tasks::follow_leader(node(), leaderless));
         self.spawn(crate::background::priority::run(node(), priority));
         self.spawn(tasks::remove_compacted(node()));

@@ -169,7 +169,8 @@ impl FromStr for Url {
 
 impl Scheme {
     /// The text with which URLs of this scheme begin.
-    pub(crate) fn prefix(self) -> &'static str {
+    #[doc(hidden)]
+    pub fn prefix(self) -> &'static str {
         match self {
             Scheme::Http => "http://",
             Scheme::Https => "https://",

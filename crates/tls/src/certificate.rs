@@ -153,6 +153,15 @@ pub(crate) fn is_for_clients(certificate: &CertificateDer<'_>) -> bool {
     !matches!(parsed.extended_key_usage(), Ok(Some(purposes)) if !purposes.value.client_auth)
 }
 
+/// False if the certificate lists its purposes, and they exclude server authentication.
+pub(crate) fn is_for_servers(certificate: &CertificateDer<'_>) -> bool {
+    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
+        return true;
+    };
+    let purposes = parsed.extended_key_usage().ok().flatten();
+    purposes.is_none_or(|purposes| purposes.value.server_auth || purposes.value.any)
+}
+
 /// Fails if the bytes are not a certificate.
 pub(crate) fn check_readable(file: &Path, certificate: &CertificateDer<'_>) -> Result<(), TlsError> {
     match X509Certificate::from_der(certificate) {

@@ -48,6 +48,15 @@ impl KeyPairFiles {
         let chain = certificates(&self.cert_file, &read(&self.cert_file)?)?;
         Ok(certificate::is_for_clients(&chain[0]))
     }
+
+    /// Returns `true` if the leaf certificate may be used for server authentication.
+    ///
+    /// # Errors
+    /// Returns an error if the certificate file cannot be read or contains no certificate.
+    pub fn is_for_servers(&self) -> Result<bool, TlsError> {
+        let chain = certificates(&self.cert_file, &read(&self.cert_file)?)?;
+        Ok(certificate::is_for_servers(&chain[0]))
+    }
 }
 
 /// An error loading or generating a certificate, private key, CA bundle or certificate revocation list.

@@ -7,6 +7,7 @@ use rustix::fs::{Access, AtFlags, CWD, accessat, statvfs};
 use rustix::io::Errno;
 
 use super::{Cause, Effect, Finding};
+use crate::storage::identity;
 use crate::storage::layout::DIRECTORIES;
 
 /// Checks the data directory without writing to it. This call blocks while the disk hangs.
@@ -17,21 +18,23 @@ pub(crate) fn check_directory(node: NodeId, data_dir: &Path) -> Vec<Finding> {
         .and_then(|system| inode_shortage(system.f_favail, system.f_files));
     let access = inaccessible_directory(data_dir).map(|path| {
         format!(
-            "could not restart, because it lacks permission to use {}",
+            "would fail to restart, because it lacks permission to use {}",
             path.display()
         )
     });
 
+    let obstacle = access.or_else(|| corrupt_identity(data_dir));
+
     let mut findings = Vec::new();
     findings.extend(inodes.map(|detail| warning(Cause::InodesLow, detail)));
-    findings.extend(access.map(|detail| warning(Cause::CannotRestart, detail)));
+    findings.extend(obstacle.map(|detail| warning(Cause::CannotRestart, detail)));
     findings
 }
 
 /// Returns a finding if there is a `problem` with the `files` that a node loads at startup.
 #[must_use]
 pub fn unusable_files(node: NodeId, files: &str, problem: Option<String>) -> Vec<Finding> {
-    let detail = problem.map(|problem| format!("could not restart with its {files}: {problem}"));
+    let detail = problem.map(|problem| format!("would fail to restart with its {files}: {problem}"));
     Vec::from_iter(detail.map(|detail| Finding::new(node, Cause::CannotRestart, Effect::Warning, detail)))
 }
 
@@ -47,6 +50,13 @@ fn inaccessible_directory(data_dir: &Path) -> Option<PathBuf> {
     std::iter::once(data_dir.to_owned())
         .chain(DIRECTORIES.map(|name| data_dir.join(name)))
         .find(|path| accessat(CWD, path, needed, AtFlags::EACCESS) == Err(Errno::ACCESS))
+}
+
+fn corrupt_identity(data_dir: &Path) -> Option<String> {
+    // A deleted file is recreated, and a read can fail temporarily.
+    let text = std::fs::read(data_dir.join(identity::FILE)).ok()?;
+    let error = identity::parse_in(&data_dir.display().to_string(), text).err()?;
+    Some(format!("would fail to restart: {error}"))
 }
 
 const ENOUGH_INODES: u64 = 1000;

@@ -227,6 +227,25 @@ impl ServerConfig {
         })
     }
 
+    /// Loads the operator's TLS files as a start would. Writes nothing.
+    ///
+    /// # Errors
+    /// Fails if one of them is missing or invalid.
+    #[doc(hidden)]
+    pub fn check_tls_files(&self, options: &StartOptions) -> Result<(), TlsError> {
+        if let Some(ClientTls::Certificate { .. }) = &self.client_tls {
+            client_acceptor(self, &options.client_hosts)?;
+        }
+        if let Some(MemberTls::Certificates(tls)) = &self.peer_tls {
+            let credentials = PeerCredentials {
+                tls: Some(tls.clone()),
+                client_pair: options.peer_client_pair.clone(),
+            };
+            quorate::PeerDialer::open(&credentials, options.plaintext_peers())?;
+        }
+        Ok(())
+    }
+
     /// Creates the self-signed peer certificate, if the member uses one and it is missing.
     ///
     /// # Errors

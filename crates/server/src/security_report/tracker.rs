@@ -94,6 +94,7 @@ impl ClientTracker {
     /// it does. `issuer` is the member, if it has a cluster secret.
     ///
     /// A client is known if its certificate has been accepted before, or if only the certificate's dates are wrong.
+    /// Another CA has no allowlist, so a certificate that was left to expire long ago counts as withdrawn.
     pub(crate) fn track_refusal(
         &self,
         chain: &ShownChain,
@@ -128,6 +129,10 @@ impl ClientTracker {
         };
         let mut table = self.certificates.lock();
         let known = table.get(&certificate);
+        let is_long_expired = now().saturating_sub(certificate.expires) > RETENTION_SECONDS;
+        if issuer.is_none() && known.is_none() && is_long_expired {
+            return None;
+        }
         // Trust may have been withdrawn on purpose, so retries must not keep such a client known forever.
         let last_seen = if is_trusted { now() } else { known?.last_seen };
         self.signal_change(known.map(|entry| &entry.latest), &handshake);

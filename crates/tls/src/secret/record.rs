@@ -19,6 +19,9 @@ pub struct CertificateRecord {
 impl CertificateRecord {
     /// The start of every record's text form.
     pub const PREFIX: &str = "certificate:";
+    /// With a serial number, the role which shows that the certificate from `quorate init` was once registered.
+    #[doc(hidden)]
+    pub const MARKER_PREFIX: &str = "initial-admin:";
 
     fn parse(text: &str) -> Option<Self> {
         let mut parts = text.strip_prefix(Self::PREFIX)?.split(':');

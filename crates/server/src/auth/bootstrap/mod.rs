@@ -14,12 +14,13 @@ use std::time::{Duration, Instant};
 
 use quorate::timeouts::LOG_PERIOD;
 use quorate_kv::{AuthCommand, Caller, Command, Credentials, RoleName, UserName};
+use quorate_tls::CertificateRecord;
 use tonic::Status;
 
 use crate::keyspace::allowlist::Authentication;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
-use plan::{Goal, MARKER_PREFIX, Observed};
+use plan::{Goal, Observed};
 
 /// Runs the bootstrap before the member becomes ready.
 ///
@@ -81,7 +82,7 @@ pub(crate) async fn protect(node: &Node, command: &AuthCommand) -> Result<(), St
 
 /// True for the role that records that an initial administrator certificate was registered.
 pub(crate) fn is_marker(role: &RoleName) -> bool {
-    role.as_str().starts_with(MARKER_PREFIX)
+    role.as_str().starts_with(CertificateRecord::MARKER_PREFIX)
 }
 
 async fn complete_with_retries(node: &Node) {

@@ -51,14 +51,12 @@ impl Goal<'_> {
 
 /// The empty role that records that `admin` was registered. It outlives the certificate's revocation.
 fn marker(admin: &CertificateRecord) -> RoleName {
-    role_named(format!("{MARKER_PREFIX}{}", admin.serial))
+    role_named(format!("{}{}", CertificateRecord::MARKER_PREFIX, admin.serial))
 }
 
 fn role_named(name: String) -> RoleName {
     RoleName::parse(name).expect("the name has a prefix, so it is not empty")
 }
-
-pub(super) const MARKER_PREFIX: &str = "initial-admin:";
 
 #[cfg(test)]
 mod tests {
