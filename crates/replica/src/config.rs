@@ -431,6 +431,12 @@ impl Config {
             let problem = "not set; specify a dedicated data directory for this node";
             return Err(StartError::config("data_dir", problem));
         }
+        #[cfg(feature = "archive")]
+        if let Some(archive) = &self.archive {
+            archive
+                .check_location(&self.data_dir)
+                .map_err(StartError::of_archive)?;
+        }
         self.check_limits()
     }
 

@@ -172,3 +172,14 @@ fn settings_that_cannot_work_are_refused_at_the_start() {
         "{error}"
     );
 }
+
+#[test]
+fn backup_inside_the_data_directory_is_refused() {
+    let files = Scratch::new();
+    let data_dir = files.path().join("data");
+    let config =
+        alone(&data_dir).archive(ArchiveConfig::new(&data_dir.join("backup").to_string_lossy()).unwrap());
+    let error = config.start::<Journal>().unwrap_err().to_string();
+    assert!(error.contains("is inside the data directory"), "{error}");
+    assert!(!data_dir.exists());
+}

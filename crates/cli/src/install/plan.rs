@@ -263,7 +263,9 @@ fn resolve(variables: &ServiceEnvironment, cluster_file: &Path) -> anyhow::Resul
     let member = LocalMember::new(options, variables.data_dir())?;
     member.config.check()?;
     if let Some(backup) = &member.options.backup {
-        start::check_backup_location(backup, &member.config.data_dir)?;
+        backup
+            .check_location(&member.config.data_dir)
+            .context("invalid backup URL")?;
     }
     Ok(member)
 }

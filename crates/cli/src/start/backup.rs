@@ -3,10 +3,7 @@
 use anyhow::{Context, ensure};
 use clap::Args;
 use quorate_server::archive::ArchiveConfig;
-use std::path::{Component, Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
-use std::thread;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 #[derive(Args)]
@@ -59,7 +56,7 @@ impl Flags {
             "--backup-auto-restore requires --members-file; to restore a cluster that has no members file, \
              use `quorate backup restore`"
         );
-        check_backup_location(&archive, data_dir)?;
+        archive.check_location(data_dir).context("invalid backup URL")?;
         archive.check()?;
         Ok(Some(
             archive
@@ -69,72 +66,10 @@ impl Flags {
     }
 }
 
-/// Refuses a backup directory inside the data directory, also if a symbolic link or `..` leads there.
-pub(crate) fn check_backup_location(archive: &ArchiveConfig, data_dir: &Path) -> anyhow::Result<()> {
-    let location = archive.url();
-    if location.contains("://") {
-        return Ok(());
-    }
-    let backup = resolve_with_timeout(std::path::absolute(&location)?)?;
-    if !backup.starts_with(without_links(&std::path::absolute(data_dir)?)) {
-        return Ok(());
-    }
-    let problem = format!(
-        "the backup location {location} is inside --data-dir {}, so the backup would be lost together with the \
-         data; set --backup-url, or backup-url in the cluster file, to a directory on another disk",
-        data_dir.display()
-    );
-    // Release 0.2.2 accepted some of these locations, and an upgrade must not stop a member that uses one.
-    ensure!(has_lineage(&backup), problem);
-    tracing::warn!("{problem}");
-    Ok(())
-}
-
-fn has_lineage(backup: &Path) -> bool {
-    let mut entries = backup.read_dir().into_iter().flatten().flatten();
-    entries.any(|entry| entry.file_name().to_string_lossy().starts_with("lineage-"))
-}
-
-/// Returns `path` unchanged if its file system hangs, because a member must start without its backup.
-fn resolve_with_timeout(path: PathBuf) -> std::io::Result<PathBuf> {
-    // A running member repeats this check, and must not accumulate blocked threads.
-    static IS_RESOLVING: AtomicBool = AtomicBool::new(false);
-    if IS_RESOLVING.swap(true, Ordering::SeqCst) {
-        return Ok(path);
-    }
-    let (sender, receiver) = mpsc::channel();
-    let unresolved = path.clone();
-    let resolve = move || {
-        let resolved = without_links(&path);
-        IS_RESOLVING.store(false, Ordering::SeqCst);
-        sender.send(resolved)
-    };
-    thread::Builder::new()
-        .spawn(resolve)
-        .inspect_err(|_| IS_RESOLVING.store(false, Ordering::SeqCst))?;
-    Ok(receiver.recv_timeout(LOOKUP_TIMEOUT).unwrap_or(unresolved))
-}
-
-/// Resolves an absolute path whose last components need not exist yet.
-fn without_links(path: &Path) -> PathBuf {
-    let mut resolved = PathBuf::new();
-    for component in path.components() {
-        if component == Component::ParentDir {
-            resolved.pop();
-        } else {
-            resolved.push(component);
-            resolved = resolved.canonicalize().unwrap_or(resolved);
-        }
-    }
-    resolved
-}
-
 fn retention(text: &str) -> Result<Duration, &'static str> {
     let time = quorate_ctl::moment::with_days(text).filter(|time| time.as_secs() >= 2);
     time.ok_or("must be a duration of at least 2s with the unit d, h, m or s, such as 7d or 36h")
 }
-
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {

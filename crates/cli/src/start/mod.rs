@@ -24,7 +24,6 @@ mod table;
 mod unserved;
 mod values;
 
-pub(crate) use backup::check_backup_location;
 pub(crate) use cluster_file::{
     DEFAULT_RETENTION, Markers, awaits_bootstrap, check_contents, is_loopback_host, local_name,
     with_local_routes,
@@ -159,7 +158,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         }
         tracing::warn!("{error:#}");
     }
-    let restart_problems = restart_check::spawn(files)?;
+    let restart_problems = restart_check::spawn(files, config.clone())?;
     let name = config.name.clone();
     let member = match &applied {
         Some(applied) => cluster_file::open_process(applied, config.clone(), options)?,

@@ -5,8 +5,9 @@
 use super::Options;
 use super::cluster_file::member_list;
 use anyhow::Context;
-use quorate_server::{Server, ServerProcess};
+use quorate_server::{Server, ServerConfig, ServerProcess, Url};
 use std::convert::Infallible;
+use std::net::{IpAddr, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -29,7 +30,7 @@ pub(super) fn files(options: &Options) -> Vec<PathBuf> {
 }
 
 /// Watches the files until the process exits. A disk that hangs blocks only this thread.
-pub(super) fn spawn(files: Vec<PathBuf>) -> anyhow::Result<watch::Receiver<Problem>> {
+pub(super) fn spawn(files: Vec<PathBuf>, running: ServerConfig) -> anyhow::Result<watch::Receiver<Problem>> {
     let (sender, receiver) = watch::channel(None);
     // A pipe can be read only once.
     if files.is_empty() || !files.iter().all(|file| file.is_file()) {
@@ -37,7 +38,7 @@ pub(super) fn spawn(files: Vec<PathBuf>) -> anyhow::Result<watch::Receiver<Probl
     }
     let thread = thread::Builder::new().name("restart-check".to_owned());
     thread
-        .spawn(move || follow(&files, &sender))
+        .spawn(move || follow(&files, &running, &sender))
         .context("cannot start a thread")?;
     Ok(receiver)
 }
@@ -51,7 +52,7 @@ pub(super) async fn report(mut problems: watch::Receiver<Problem>, server: &Serv
     std::future::pending().await
 }
 
-fn follow(files: &[PathBuf], reported: &watch::Sender<Problem>) {
+fn follow(files: &[PathBuf], running: &ServerConfig, reported: &watch::Sender<Problem>) {
     let versions = || Vec::from_iter(files.iter().map(|file| version(file)));
     let mut checked = None;
     let mut checked_at = Instant::now();
@@ -62,7 +63,7 @@ fn follow(files: &[PathBuf], reported: &watch::Sender<Problem>) {
             continue;
         }
         // The real start has already logged the notes about the settings.
-        let outcome = dispatcher::with_default(&Dispatch::none(), rehearse);
+        let outcome = dispatcher::with_default(&Dispatch::none(), || rehearse(running));
         // A file that is being copied is briefly incomplete.
         if versions() != current {
             continue;
@@ -85,15 +86,39 @@ fn follow(files: &[PathBuf], reported: &watch::Sender<Problem>) {
     }
 }
 
-fn rehearse() -> anyhow::Result<()> {
+fn rehearse(running: &ServerConfig) -> anyhow::Result<()> {
     let options = crate::args::restart_options()?;
     let members_file = options.cluster.members_file.clone();
     let checked = options.check()?;
+    // The server watches the TLS files that it is using.
+    if checked.config.client_tls != running.client_tls || checked.config.peer_tls != running.peer_tls {
+        checked.config.check_tls_files(&checked.options)?;
+    }
+    check_new_addresses(&checked.config, running)?;
     let process = match &checked.applied {
         Some(applied) => ServerProcess::with_members(checked.config, checked.options, member_list(applied)?),
         None => ServerProcess::new(checked.config, checked.options, members_file)?,
     };
     Ok(process.check()?)
+}
+
+/// Checks that the machine has the addresses on which the member is not listening yet.
+fn check_new_addresses(next: &ServerConfig, running: &ServerConfig) -> anyhow::Result<()> {
+    for url in listen_urls(next) {
+        let is_new = listen_urls(running).all(|current| current.host() != url.host());
+        if is_new && let Ok(address) = url.host().parse::<IpAddr>() {
+            UdpSocket::bind((address, 0)).with_context(|| format!("cannot listen on {url}"))?;
+        }
+    }
+    Ok(())
+}
+
+fn listen_urls(config: &ServerConfig) -> impl Iterator<Item = &Url> {
+    config
+        .listen_peer_urls
+        .iter()
+        .chain(&config.listen_client_urls)
+        .chain(&config.listen_metrics_urls)
 }
 
 /// Changes when a file is written, replaced or deleted, or gets another mode or owner.

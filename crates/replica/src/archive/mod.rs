@@ -24,6 +24,7 @@
 mod archiving;
 mod comparing;
 mod key_file;
+mod location;
 mod lookup;
 mod mounts;
 mod restore;

@@ -32,11 +32,13 @@ pub(crate) struct Markers {
 
 /// True if a member with a cluster file has never joined, and may bootstrap a new cluster.
 pub(crate) fn awaits_bootstrap(config: &ServerConfig) -> bool {
-    let markers = config
-        .cluster_secret()
-        .map(|file| Markers::new(file, &config.name, &config.data_dir));
-    let has_never_joined = markers.is_some_and(|markers| matches!(markers.peer_url(), Ok(None)));
-    has_never_joined && config.initial_cluster_state == ClusterState::New
+    let Some(path) = config.cluster_secret() else {
+        return false;
+    };
+    let markers = Markers::new(path, &config.name, &config.data_dir);
+    let has_never_joined = matches!(markers.peer_url(), Ok(None));
+    let was_renamed = ClusterFile::read(path).is_ok_and(|file| markers.of_unlisted_member(&file).is_some());
+    has_never_joined && !was_renamed && config.initial_cluster_state == ClusterState::New
 }
 
 /// Returns the preferred location. It has the member's name, so that several members can share a cluster file.
@@ -90,6 +92,26 @@ impl Markers {
             .paths()
             .filter_map(|path| Some((path.metadata().ok()?.modified().ok(), path)));
         found.max().map(|(_, path)| path)
+    }
+
+    /// Returns a marker with the secret of `file`, whose member is no longer listed. It proves that the cluster exists,
+    /// which matters after a rename: the new name has no marker, and has another default data directory.
+    pub(super) fn of_unlisted_member(&self, file: &ClusterFile) -> Option<PathBuf> {
+        let listed = Vec::from_iter(
+            file.members()
+                .iter()
+                .map(|member| format!(".{}.state", member.name)),
+        );
+        let is_unlisted =
+            |name: &str| name.ends_with(".state") && !listed.iter().any(|suffix| name.ends_with(suffix));
+        let directories = self
+            .outside
+            .iter()
+            .flat_map(|path| fs::read_dir(directory_of(path)));
+        let paths = directories.flatten().flatten().map(|entry| entry.path());
+        paths
+            .filter(|path| is_unlisted(&path.to_string_lossy()) && path.is_file())
+            .find(|path| matches!(Marker::read(path), Ok(Some(marker)) if marker.stage.id == file.secret.stage().id))
     }
 
     /// Returns the location to write to, or `None` if only the data directory is writable.

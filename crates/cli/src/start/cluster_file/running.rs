@@ -101,12 +101,23 @@ impl Applied {
                 self.path.display()
             );
         }
+        let has_data = config.data_dir.join(quorate::storage::identity::FILE).exists();
         if let Some(marker) = markers.existing() {
-            if !config.data_dir.join(quorate::storage::identity::FILE).exists() {
+            if !has_data {
                 tracing::warn!(
                     "data directory {} has no data, but this member has been part of the cluster; it will not \
                      bootstrap an empty cluster while {} exists",
                     config.data_dir.display(),
+                    marker.display()
+                );
+            }
+            return Ok(ClusterState::Existing);
+        }
+        if let Some(marker) = markers.of_unlisted_member(&self.file) {
+            if !has_data {
+                tracing::warn!(
+                    "this member will not bootstrap an empty cluster while {} exists; if it was renamed, \
+                     restart it with --data-dir set to its previous data directory",
                     marker.display()
                 );
             }
