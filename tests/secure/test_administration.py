@@ -4,6 +4,7 @@ import base64
 import errno
 import gzip
 import os
+import re
 import shutil
 import socket
 import struct
@@ -43,7 +44,7 @@ MISTAKES = {
     "mode 0644": lambda node: file_of(node).chmod(0o644),
     "No such file": lambda node: file_of(node).unlink(),
     "a duration": lambda node: edit(file_of(node), b"= 24h", b"= soon"),
-    "inside --data-dir": lambda node: edit(file_of(node), b"backup-url =", f"backup-url = {node.data}/b".encode()),
+    "inside the data directory": lambda node: edit(file_of(node), b"backup-url =", f"backup-url = {node.data}/b".encode()),
 }
 
 
@@ -67,8 +68,17 @@ def test_status_and_metrics_report_a_file_that_would_fail_at_restart(secure, nam
     secure.retry(*status)
 
 
-@pytest.mark.parametrize("file", ["members", "config.yml"])
-def test_member_without_cluster_file_reports_that_it_could_not_restart(secure, file):
+@pytest.mark.parametrize(
+    ("file", "mistake"),
+    [
+        ("members", lambda text: text + "[typo\n"),
+        ("config.yml", lambda text: text + "[typo\n"),
+        ("config.yml", lambda text: re.sub(r"(listen-client-urls: http://)[0-9.]+", r"\g<1>192.0.2.1", text)),
+        ("config.yml", lambda text: text.replace("client-urls: http:", "client-urls: https:") + "cert-file: no.pem\nkey-file: no.key\n"),
+    ],
+    ids=["members", "syntax", "address", "tls-path"],
+)
+def test_member_without_cluster_file_reports_that_it_could_not_restart(secure, file, mistake):
     (a,) = secure.enlist("a")
     flags = ["--name", "a", "--data-dir", a.data, "--members-file", a.folder / "members", *a.listen_flags()]
     config = a.folder / "config.yml"
@@ -76,7 +86,7 @@ def test_member_without_cluster_file_reports_that_it_could_not_restart(secure, f
     a.spawn(secure.command("start", "--config-file", config), secure.variables())
     secure.settle()
     text = (a.folder / file).read_text()
-    (a.folder / file).write_text(text + "[typo\n")
+    (a.folder / file).write_text(mistake(text))
     secure.wait("the finding", lambda: reports_cannot_restart(a))
     (a.folder / file).write_text(text)
     secure.wait("the finding to clear", lambda: not reports_cannot_restart(a))
@@ -123,7 +133,7 @@ def test_backup_inside_default_data_directory_is_refused(secure, location):
     (secure.home / "a.quorate").mkdir()
     (secure.home / "link").symlink_to("a.quorate")
     for flags in (["--cluster-file", secure.file], ["--backup-url", location, *a.listen_flags()]):
-        assert "is inside --data-dir a.quorate" in secure.refusal("start", "--name", "a", *flags)
+        assert "is inside the data directory a.quorate" in secure.refusal("start", "--name", "a", *flags)
 
 
 def test_member_that_waits_without_data_is_able_to_restart(secure):
@@ -145,7 +155,7 @@ def test_member_with_an_existing_backup_inside_its_data_directory_still_starts(s
     secure.backup_directory.symlink_to(a.data / "backup")
     secure.start(a)
     secure.verify()
-    assert "is inside --data-dir" in a.log()
+    assert "is inside the data directory" in a.log()
 
 
 @pytest.mark.quick
@@ -215,3 +225,29 @@ def test_certificate_can_be_stored_as_a_value(secure):
     value = "-----BEGIN CERTIFICATE-----\nY2VydA==\n-----END CERTIFICATE-----"
     secure.retry("ctl", "--credentials", "admin", "put", "ca", "--", value)
     assert value in secure.retry("ctl", "--credentials", "admin", "get", "ca").stdout
+
+
+def test_renamed_member_does_not_bootstrap_in_its_new_directory(secure):
+    (a,) = secure.bootstrap("a")
+    secure.write(a)
+    a.stop()
+    edit(file_of(a), b"\na=", b"\nrenamed=")
+    a.name = "renamed"
+    previous = a.data.rename(a.folder / "previous")
+    secure.start(a)
+    secure.assert_no_bootstrap(a)
+    assert "cluster.conf.a.state exists; if it was renamed" in a.log()
+
+    a.destroy()
+    previous.rename(a.data)
+    secure.start(a)
+    secure.writer.verify(a)
+
+
+def test_renewal_keeps_the_endpoint_of_a_load_balancer(secure):
+    (a,) = secure.bootstrap("a", "--client-host", "lb.test")
+    file = secure.issue("app") / "credentials.conf"
+    for host, expected in [("former.test", a.host), ("lb.test", "lb.test")]:
+        edit(file, a.host.encode(), host.encode())
+        secure.issue("app")
+        assert f"endpoints = https://{expected}:" in file.read_text()

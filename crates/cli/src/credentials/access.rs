@@ -69,6 +69,10 @@ impl SecretFlags {
         text
     }
 
+    pub(super) fn has_endpoints(&self) -> bool {
+        !self.endpoints.is_empty()
+    }
+
     fn names_cluster(&self) -> bool {
         let file = self.cluster_file.as_deref();
         file.is_some_and(|path| !selection::is_cluster_file_variable(path)) || !self.endpoints.is_empty()

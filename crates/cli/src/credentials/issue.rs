@@ -7,9 +7,11 @@ use super::survey::{Survey, WrongCopy};
 use anyhow::{Context, ensure};
 use clap::Args;
 use quorate_ctl::admin::Admin;
+use quorate_ctl::cluster_file::ClusterFile;
 use quorate_ctl::credentials::{Credentials, format_expiry};
 use quorate_ctl::moment;
 use quorate_ctl::output::{self, shell_word};
+use quorate_server::Url;
 use quorate_tls::{CertificateRecord, SecretStage};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -48,10 +50,11 @@ impl Issue {
     pub(super) async fn run(&self) -> anyhow::Result<()> {
         let directory = self.directory()?;
         let (session, file) = self.cluster.open()?;
-        let secret = file.secret;
+        let secret = &file.secret;
         let (pem, record) = secret.issue_client(&self.name, self.valid_for)?;
+        let kept = endpoints_to_keep(directory, &file).filter(|_| !self.cluster.has_endpoints());
         let credentials = Credentials {
-            endpoints: session.credentials.endpoints.clone(),
+            endpoints: kept.unwrap_or_else(|| session.credentials.endpoints.clone()),
             pem,
         };
         credentials.check_directory(directory)?;
@@ -138,6 +141,29 @@ impl Issue {
             );
         }
         lines.join("\n") + "\n"
+    }
+}
+
+/// Returns the endpoints of the credentials that are being renewed, if all of them are load balancers. Their client may
+/// be unable to reach the members. Any other list is replaced, because the members' addresses can change.
+fn endpoints_to_keep(directory: &Path, file: &ClusterFile) -> Option<Vec<String>> {
+    let members = file.members();
+    let mut balancers = file.settings.client_hosts.clone();
+    balancers.retain(|pattern| !members.iter().any(|member| covers(pattern, &member.host)));
+    let is_balancer = |url: Url| balancers.iter().any(|pattern| covers(pattern, url.host()));
+
+    let endpoints = Credentials::read(directory).ok()?.endpoints;
+    let are_all_balancers = endpoints
+        .iter()
+        .all(|endpoint| endpoint.parse().is_ok_and(is_balancer));
+    are_all_balancers.then_some(endpoints)
+}
+
+/// True if `pattern` is `host`, or a wildcard for its domain.
+fn covers(pattern: &str, host: &str) -> bool {
+    match pattern.strip_prefix("*.") {
+        Some(domain) => host.split_once('.').is_some_and(|(_, own)| own == domain),
+        None => pattern == host,
     }
 }
 
