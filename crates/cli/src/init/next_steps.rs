@@ -52,6 +52,9 @@ fn table(members: &[ListedMember]) -> String {
         .max()
         .unwrap_or(0);
     let row = |member: &ListedMember| {
+        if member.is_witness {
+            return format!("  {:width$}  serves no clients", member.to_string());
+        }
         format!(
             "  {:width$}  client URL {}",
             member.to_string(),
@@ -101,7 +104,7 @@ fn backup_note(url: Option<&str>) -> String {
         ),
         Some(path) => format!(
             "The encrypted backup is written to {path}.\n\
-             That must be the same shared directory on all machines, and writable by the members."
+             That directory must exist, be shared by all machines, and be writable by the members."
         ),
     }
 }
