@@ -4,6 +4,7 @@
 renewal, rotation  the longest write pause through any one member
 plaintext, own-ca  the longest write pause of the cluster while rolling restarts move it to TLS
 throughput         puts/s, paired with a cluster whose certificates were made with openssl
+witness            the latency and throughput of puts with a witness, also if the leader's disk is slow
 """
 
 import argparse
@@ -19,13 +20,15 @@ from pathlib import Path
 sys.path += [str(Path(__file__).resolve().parents[1] / "tests" / name) for name in ("cluster", "secure")]
 
 import secure_procedures as procedures
+from disk_faults import sync_wrapper
 from fake_clock import FakeClock
-from launcher import Failure, Skipped, temporary_folder
+from launcher import Failure, Json, Node, Skipped, temporary_folder
 from secure_cluster import SecureCluster, endpoint
 
 WRITE_INTERVAL_SECONDS = 0.02
 MAX_PAUSE_SECONDS = 1
 MIN_THROUGHPUT_RATIO = 0.95
+SLOW_SYNC_MS = 40
 
 Configure = Callable[[SecureCluster], None]
 
@@ -37,6 +40,7 @@ def main() -> None:
         "plaintext": partial(measure_move, procedures.configure_cluster_file),
         "own-ca": partial(measure_move, procedures.configure_own_authority),
         "throughput": measure_throughput,
+        "witness": measure_witness,
     }
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--quorate", type=Path, default="target/release/quorate", help="default: %(default)s")
@@ -142,12 +146,37 @@ def puts_per_second(configure: Configure, options: argparse.Namespace) -> float:
             cluster.call(leader, "auth/user/grant", {"user": "root", "role": "root"})
             cluster.call(leader, "auth/enable", {})
 
-        files = ["--cacert", "admin/ca.pem", "--cert", "admin/client.pem", "--key", "admin/client-key.pem"]
-        load = ["--clients", "200", "--conns", "10", "--duration", f"{options.seconds}s"]
-        report = cluster.run("bench", "put", "--endpoints", endpoint(leader), *files, *load, "--output", "json").json
-        if report["failed"]:
-            raise Failure(f"puts failed: {report['errors']}")
-        return float(report["per_second"])
+        return float(run_puts(cluster, leader, 200, options.seconds)["per_second"])
+
+
+def measure_witness(options: argparse.Namespace) -> bool:
+    for delay_ms in (0, SLOW_SYNC_MS):
+        with new_cluster(options) as cluster:
+            leader, follower, _ = cluster.prepare("abc", "witness")
+            leader.wrapper = sync_wrapper(leader, delay_ms)
+            cluster.start_all()
+            # A witness rejects issued credentials.
+            cluster.listed = [leader, follower]
+            cluster.wait("three voters", partial(has_three_voters, leader))
+            cluster.transfer_leadership(leader)
+            latency_ms = run_puts(cluster, leader, 1, options.seconds)["latency_us"]["p50"] / 1000
+            rate = run_puts(cluster, leader, 100, options.seconds)["per_second"]
+            print(f"  leader's syncs delayed by {delay_ms} ms: 1 client: {latency_ms:.2f} ms, 100 clients: {rate:,.0f} puts/s")
+    return True
+
+
+def has_three_voters(node: Node) -> bool:
+    members = node.call("cluster/member/list", {"linearizable": True})["members"]
+    return sum(not member.get("isLearner") for member in members) == 3
+
+
+def run_puts(cluster: SecureCluster, leader: Node, clients: int, seconds: int) -> Json:
+    files = ["--cacert", "admin/ca.pem", "--cert", "admin/client.pem", "--key", "admin/client-key.pem"]
+    load = ["--clients", str(clients), "--conns", str(min(clients, 10)), "--duration", f"{seconds}s"]
+    report = cluster.run("bench", "put", "--endpoints", endpoint(leader), *files, *load, "--output", "json").json
+    if report["failed"]:
+        raise Failure(f"puts failed: {report['errors']}")
+    return report
 
 
 if __name__ == "__main__":
