@@ -199,7 +199,7 @@ step_secure_all() {
     cp -r tests/clients/js "$scratch/secure-js" || return
     check "npm installs etcd3" npm install --silent --prefix "$scratch/secure-js" --ignore-scripts || return
     NODE_PATH=$scratch/secure-js/node_modules scenarios "all secure scenarios" 1800 tests/secure -n 4 \
-        --old-quorate="$scratch/${releases[3]}/quorate"
+        --old-quorate="$scratch/${releases[3]}/quorate" --ignore=tests/secure/test_mixed_releases.py
 }
 
 # The Kubernetes API server connects with issued credentials.
@@ -216,7 +216,7 @@ step_recovery() { needs openssl && build_release && script recovery; }
 # `quorate status` and `quorate recover` resolve the most common incidents, with TLS and authentication.
 step_recover() { needs openssl && build_release && scenarios "quorate recover" 900 tests/recovery -m quick -n 6; }
 
-# All incidents that `quorate status` and `quorate recover` resolve, also next to the previous release.
+# All incidents that `quorate status` and `quorate recover` resolve, also next to release 0.2.1.
 step_recover_all() {
     needs openssl etcdctl:etcd-client etcd:etcd-server && step_build_releases && build_release || return
     scenarios "all recovery scenarios" 1800 tests/recovery -m "not heavy" -n 4 \
@@ -428,10 +428,12 @@ step_upgrade() {
     check "upgrade from 0.2.2" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[4]}/quorate" "$quorate"
 }
 
-# Reads, failover, lease renewals, health reports and snapshot transfers work beside the previous release.
+# Reads, failover, lease renewals, health reports, snapshot transfers and recovery work beside earlier releases.
 step_mixed() {
     step_build_releases && build_release || return
-    scenarios "mixed-version clusters" 900 tests/mixed -n 2 --old-quorate="$scratch/${releases[3]}/quorate"
+    scenarios "clusters with 0.2.1" 900 tests/mixed -n 2 --old-quorate="$scratch/${releases[3]}/quorate"
+    scenarios "clusters with the previous release" 900 tests/mixed tests/secure/test_mixed_releases.py -n 2 \
+        --old-quorate="$scratch/${releases[-1]}/quorate"
 }
 
 # `cargo install --git` works.

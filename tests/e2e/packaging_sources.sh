@@ -18,6 +18,7 @@ for unit in packaging/*.service; do
         "fchmod fchown fchownat prlimit64" \
         "$(allowed_calls "$unit" | grep -xE 'fchmod|fchown|fchownat|prlimit64|chroot|mount|reboot|setuid' | xargs)"
 done
+check "the member starts after a backup directory on NFS is mounted" 1 "$(grep -c '^After=.*remote-fs.target' packaging/quorate.service)"
 
 packaging/notices.py >"$scratch/notices"
 check "every linked crate has a license text" 0 $?

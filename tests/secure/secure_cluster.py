@@ -52,9 +52,9 @@ class SecureCluster(Cluster):
     def variables(self) -> dict[str, str]:
         return {key: value for key, value in super().variables().items() if not key.lower().endswith("_proxy")}
 
-    def command(self, *arguments: str | Path) -> list[str]:
+    def command(self, *arguments: str | Path, binary: Path | None = None) -> list[str]:
         wrapper = self.clock.wrapper if self.clock else []
-        return [*wrapper, str(self.binary), *map(str, arguments)]
+        return [*wrapper, str(binary or self.binary), *map(str, arguments)]
 
     def run(self, *arguments: str | Path, code: int | None = 0, wrapper: Sequence[str] = ()) -> Output:
         """Runs the binary on the operator's machine, and checks its exit code unless `code` is None."""
@@ -117,7 +117,7 @@ class SecureCluster(Cluster):
 
     def start(self, node: Node) -> None:
         if file_of(node).exists():
-            node.spawn([*node.wrapper, *self.command(*self.start_arguments(node))], self.variables())
+            node.spawn([*node.wrapper, *self.command(*self.start_arguments(node), binary=node.binary)], self.variables())
         else:
             super().start(node)
 

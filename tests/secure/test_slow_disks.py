@@ -54,6 +54,23 @@ def test_witness_does_not_replace_the_disk_of_a_slow_leader(secure):
     secure.write(leader)
 
 
+def test_slow_leader_and_witness_keep_all_writes_without_the_follower(secure):
+    leader, follower = start_with_witness(secure)
+    leader.stop()
+    leader.wrapper = sync_wrapper(leader, 200)
+    secure.start(leader)
+    secure.transfer_leadership(leader)
+    secure.wait("the second copy", lambda: not reports_single_copy(leader))
+    for _ in range(10):
+        secure.write(leader)
+
+    # Entries that wait behind a sync are only in memory, so this loses them as a power cut would.
+    leader.kill()
+    follower.destroy()
+    secure.start(leader)
+    secure.writer.verify(leader)
+
+
 def test_witness_cluster_reports_writes_that_have_one_copy(secure):
     first, second = start_with_witness(secure)
     for stalled, working in [(second, first), (first, second)]:
