@@ -81,7 +81,7 @@ def test_drill_during_outage_does_not_replace_production_data(secure: SecureClus
     (a,) = start_production(secure, "a")
     secure.kill_all()
     start_drill(secure, copy)
-    recover(copy)
+    assert "For a drill" in recover(copy).text
     copy.issue("tester", "--prefix", "app/")
     secure.wait_for_backup(put(copy, "drill"))
     copy.kill_all()

@@ -8,9 +8,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from launcher import Node
+from launcher import PEER_PORT, Node
 from operator_tools import run_command
 from secure_cluster import SecureCluster
+from secure_procedures import configure_cluster_file, configure_own_authority
 
 # For each machine, the prefix of a command that runs there.
 Machines = dict[str, list[str]]
@@ -186,3 +187,46 @@ def test_credentials_are_issued_behind_nat(machines: Machines, secure: SecureClu
     secure.retry("credentials", "issue", "app", "--prefix", "/app/", wrapper=machines["a"])
     assert "endpoints = https://192.0.2.1:2379\n" in (secure.home / "app" / "credentials.conf").read_text()
     secure.retry("secret", "rotate", wrapper=machines["a"])
+
+
+@pytest.mark.parametrize("host", ["192.0.2.1", "10.0.0.1"], ids=["nat", "firewall"])
+def test_local_commands_work_without_the_advertised_address(machines: Machines, secure: SecureCluster, host: str) -> None:
+    a = start_alone(secure, machines["a"], f"a={host}")
+    put_through(secure, machines["a"], "127.0.0.1")
+    # By default, the table of local addresses precedes all other rules.
+    run_on(machines["a"], f"ip rule add pref 2 table local; ip rule del pref 0; ip rule add pref 1 to {host} ipproto tcp prohibit")
+    save = ["snapshot", "save", "saved.db", "--credentials", "admin", "--endpoints", "https://127.0.0.1:2379"]
+    secure.retry(*save, wrapper=machines["a"])
+    secure.retry("status", "--data-dir", a.data, wrapper=machines["a"])
+    secure.run("recover", "--data-dir", a.data, "--keep", "saved.db", "--yes", wrapper=machines["a"])
+
+
+@pytest.mark.parametrize(
+    ("rule", "reason"),
+    [(f"ipproto tcp dport {PEER_PORT} unreachable", "its client port answers"), ("prohibit", "Permission denied")],
+    ids=["peer-port", "local-policy"],
+)
+@pytest.mark.parametrize("deployment", ["cluster-file", "etcd-flags", "own-ca"])
+def test_firewall_is_not_quorum_loss(machines: Machines, secure: SecureCluster, deployment: str, rule: str, reason: str) -> None:
+    nodes = [secure.add(name) for name in "abc"]
+    for number, node in enumerate(nodes, 1):
+        node.host = f"10.0.0.{number}"
+        node.wrapper = machines[node.name]
+    secure.write_file(nodes)
+    secure.is_managed = deployment != "etcd-flags"
+    if deployment == "cluster-file":
+        configure_cluster_file(secure)
+    elif deployment == "own-ca":
+        configure_own_authority(secure)
+    secure.start_all()
+    c = nodes[2]
+    secure.retry("status", "--data-dir", c.data, wrapper=machines["c"])
+    c.stop()
+    run_on(machines["c"], f"ip rule add {rule}")
+
+    def is_explained_by(*command: str) -> bool:
+        output = secure.run(*command, "--data-dir", c.data, code=None, wrapper=machines["c"])
+        return output.code != 0 and reason in output.text
+
+    secure.wait("the refusal", lambda: is_explained_by("recover", "--dry-run"))
+    secure.wait("the diagnosis", lambda: is_explained_by("status"))

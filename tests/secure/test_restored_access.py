@@ -1,6 +1,8 @@
 """Restoring data does not restore old access."""
 
+import pty
 import shutil
+import subprocess
 from contextlib import closing
 from pathlib import Path
 
@@ -112,11 +114,38 @@ def test_plan_names_the_users_whose_old_access_returns(secure: SecureCluster) ->
     leak = Leak(secure, backup=False)
     (a,) = leak.nodes
     leak.replace_certificate()
-    assert 'The access of user "app" will differ' in recover(secure, a, "--keep", "old.db", "--restore-credentials")
+    plan = recover(secure, a, "--keep", "old.db", "--restore-credentials")
+    assert 'The access of user "app" will differ' in plan
+    assert 'Certificates of user "app" will work' in plan
     secure.call(client_of(a, leak.leaked), "kv/put", put_request("app/key"))
 
     lose_disk(secure, a)
     assert 'Later changes to users "app", "root" are unknown' in recover(secure, a, "--source", "old.db", "--dry-run")
+
+
+def test_plan_names_an_unreachable_backup_that_may_know_a_revocation(secure: SecureCluster) -> None:
+    (a,) = Leak(secure).nodes
+    a.stop()
+    secure.backup_directory.rename(secure.folder / "unmounted")
+    plan = recover(secure, a, "--keep", "old.db", "--dry-run")
+    assert "continuous backup were NOT read" in plan
+
+
+def test_revocation_while_the_plan_awaits_confirmation_stays_in_force(secure: SecureCluster) -> None:
+    leak = Leak(secure)
+    command = secure.command("recover", "--data-dir", leak.nodes[0].data, "--revision", str(leak.revision))
+    controller, terminal = pty.openpty()
+    with (
+        open(terminal) as stdin,
+        subprocess.Popen(command, env=secure.variables(), stdin=stdin, stderr=subprocess.PIPE, text=True) as recovery,
+        open(controller, "w") as keyboard,
+    ):
+        assert any("Execute this plan?" in line for line in recovery.stderr)
+        leak.replace_certificate()
+        print("yes", file=keyboard, flush=True)
+        _, errors = recovery.communicate()
+        assert recovery.returncode == 0, errors
+    leak.assert_old_data_with_current_access()
 
 
 def test_refreshed_staging_cluster_has_only_its_own_certificates(secure: SecureCluster, reported_clusters: list[Cluster]) -> None:
@@ -125,13 +154,16 @@ def test_refreshed_staging_cluster_has_only_its_own_certificates(secure: SecureC
         reported_clusters.append(staging)
         (a,) = staging.bootstrap("a")
         tester = staging.issue("tester", "--prefix", "app/")
+        secure.issue("tester", "--role", "root")
         before = serials(staging)
         for user in ("first", "second"):
             secure.issue(user, "--prefix", "app/")
             secure.call(production, "kv/put", put_request(f"app/{user}"))
             secure.wait_for_backup(secure.write(production))
-            recover(staging, a, "--source", secure.backup_directory, "--key-file", secure.file, "--keep", "backup", "--start-over")
+            plan = recover(staging, a, "--source", secure.backup_directory, "--key-file", secure.file, "--keep", "backup", "--start-over")
+            assert "For a drill" not in plan
             assert serials(staging) == before
+            assert staging.call(a, "auth/user/get", {"name": "tester"})["roles"] == ["readwrite:app/"]
             assert staging.call(client_of(a, tester), "kv/range", {"key": encode(f"app/{user}")})["count"] == "1"
 
 

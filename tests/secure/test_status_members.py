@@ -5,11 +5,13 @@ import secrets
 import subprocess
 
 import pytest
+from operator_tools import create_certificate, issue_certificate
 from secure_cluster import SecureCluster, member_line
 from secure_procedures import configure_own_authority
 from status_checks import (
     DEGRADED,
     HEALTHY,
+    UNAVAILABLE,
     wait_for_problem,
     wait_for_status,
     wait_until_healthy,
@@ -120,3 +122,40 @@ def test_inode_exhaustion_is_a_problem(secure: SecureCluster, mount_namespace: l
     assert "of 200 free" in wait_for_problem(secure, a, "inodes_low")["text"]
     subprocess.run([*a.wrapper, "rm", "-f", *fillers], check=True)
     wait_until_healthy(secure, a)
+
+
+def test_new_cluster_without_its_backup_directory_needs_no_recovery(secure: SecureCluster) -> None:
+    (a,) = secure.prepare("a", backup=True)
+    secure.backup_directory.rmdir()
+    secure.start(a)
+
+    def advice() -> str:
+        return wait_for_status(secure, UNAVAILABLE, "--data-dir", a.data)["problems"][0]["advice"]
+
+    secure.wait("the advice", lambda: advice().startswith("Make sure that the backup location exists"))
+    secure.backup_directory.mkdir()
+    wait_until_healthy(secure, a)
+
+
+def test_corrupt_identity_file_is_a_problem(secure: SecureCluster) -> None:
+    (a,) = secure.bootstrap("a")
+    (a.data / "IDENTITY").write_text("")
+    assert "IDENTITY" in wait_for_problem(secure, a, "cannot_restart")["text"]
+
+
+def test_renewed_server_certificate_that_clients_reject_is_a_problem(secure: SecureCluster) -> None:
+    (a,) = secure.enlist("a")
+    configure_own_authority(secure)
+    stem = a.folder / "server"
+    a.flags[a.flags.index("--cert-file") + 1] = f"{stem}.pem"
+    a.flags[a.flags.index("--key-file") + 1] = f"{stem}.key"
+    issue_certificate(stem, secure.home / "ca", [a.host])
+    secure.start(a)
+    wait_until_healthy(secure, a)
+
+    issue_certificate(stem, secure.home / "ca", ["other.test"])
+    assert f"no longer valid for {a.host}" in wait_for_problem(secure, a, "certificate_invalid")["text"]
+    issue_certificate(stem, secure.home / "ca", [a.host])
+    wait_until_healthy(secure, a)
+    create_certificate(stem, "-subj", "/CN=a", "-addext", "extendedKeyUsage=clientAuth")
+    assert "server authentication" in wait_for_problem(secure, a, "certificate_invalid")["text"]

@@ -33,6 +33,8 @@ def test_variables_override_a_member_in_the_working_directory(secure: SecureClus
     own = wait_for_status(secure, HEALTHY, wrapper=["env", f"ETCDCTL_ENDPOINTS={stray.client_url}"])["cluster"]
     assert 'member "stray"' in own["examined_from"]
     assert own["id"] != cluster["id"]
+    redirected = secure.run("status", "--credentials", "admin", code=1, wrapper=["env", f"ETCDCTL_ENDPOINTS={stray.client_url}"])
+    assert "may belong to another cluster" in redirected.text
 
 
 def test_stopped_member_of_the_named_cluster_is_still_examined(secure: SecureCluster) -> None:

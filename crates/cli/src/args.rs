@@ -248,7 +248,7 @@ fn read(words: &[OsString], lookup: impl Fn(&str) -> Option<OsString>) -> Result
             let names_member = is_given("data_dir") || is_given("config_file");
             if is_given("endpoints") {
                 options.client_flag = Some("--endpoints");
-            } else if is_given("credentials") && !names_member {
+            } else if is_given("credentials") && options.cluster.has_credentials_file() && !names_member {
                 options.client_flag = Some("--credentials");
             }
             if is_given("endpoints") && names_member {

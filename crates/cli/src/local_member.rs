@@ -4,6 +4,7 @@
 //! process's environment, and the environment file of the packaged service. Sources are never mixed, because they may
 //! describe different members.
 
+mod client_ports;
 mod invalid_cluster_file;
 pub(crate) mod service;
 
@@ -20,7 +21,7 @@ use quorate::managed::Managed;
 use quorate::recovery::{self, Peer};
 use quorate_ctl::cluster_file::ClusterFile;
 use quorate_ctl::output::shell_word;
-use quorate_server::{ClusterState, ManagedServer, ServerConfig, StartOptions};
+use quorate_server::{ClusterState, ManagedServer, ServerConfig, StartOptions, Url};
 use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::process::geteuid;
@@ -190,11 +191,19 @@ impl LocalMember {
             .credentials
             .client_pair
             .clone_from(&self.options.peer_client_pair);
-        client.listen = config.listen_peer_urls.first().map(|url| url.authority());
+        client.listen = config.listen_peer_urls.first().map(Url::authority);
+        client.loopback = self.loopback_listener().map(Url::authority);
         if self.options.allow_plaintext {
             client.plaintext_peers = Plaintext::Allowed;
         }
         client
+    }
+
+    /// Returns `None` for a stopped member, because another process may be using that address.
+    fn loopback_listener(&self) -> Option<&Url> {
+        let mut additional = self.config.listen_peer_urls.iter().skip(1);
+        let loopback = additional.find(|url| start::is_loopback_host(url.host()))?;
+        quorate::storage::is_locked(&self.config.data_dir).then_some(loopback)
     }
 
     fn listed_peers(&self) -> Option<BTreeMap<String, Peer>> {

@@ -237,7 +237,7 @@ fn normalize(host: &str) -> String {
     }
 }
 
-const ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
+pub(crate) const ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
 const CLUSTER_FILE: &str = "QUORATE_CLUSTER_FILE";
 const LOCALHOST: &str = "localhost";
 

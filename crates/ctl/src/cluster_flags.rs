@@ -1,9 +1,11 @@
 //! The flags by which clients on a command line reach a cluster.
 
-use crate::credentials::Source;
+use crate::credentials::{Credentials, Source};
 use crate::endpoint::{Target, TlsFlags, targets};
 use crate::login::LoginFlags;
 use clap::Args;
+use quorate_tls::KeyPairFiles;
+use std::path::Path;
 use tonic::transport::Endpoint;
 
 /// The endpoints of a cluster, with the login and the TLS settings for them.
@@ -28,6 +30,34 @@ impl ClusterFlags {
             login: LoginFlags::default(),
             tls: TlsFlags {
                 credentials: Some(source),
+                ..TlsFlags::default()
+            },
+        }
+    }
+
+    /// The flags with which the holder of a cluster file connects.
+    ///
+    /// # Errors
+    ///
+    /// If the file is unreadable or invalid.
+    #[doc(hidden)]
+    pub fn with_cluster_file(path: &Path) -> anyhow::Result<Self> {
+        Ok(Self::with_credentials(Source::loaded(
+            path,
+            Credentials::read(path)?,
+        )))
+    }
+
+    /// The flags that accept any server certificate. Use them only for requests that contain no secret.
+    #[doc(hidden)]
+    pub fn unverified(client: Option<&KeyPairFiles>) -> Self {
+        Self {
+            endpoints: Vec::new(),
+            login: LoginFlags::default(),
+            tls: TlsFlags {
+                cert: client.map(|pair| pair.cert_file.clone()),
+                key: client.map(|pair| pair.key_file.clone()),
+                insecure_skip_tls_verify: true,
                 ..TlsFlags::default()
             },
         }

@@ -65,6 +65,25 @@ pub async fn ask(flags: &ClusterFlags, timeout: Duration) -> anyhow::Result<Vec<
     Ok(join_all(answers).await)
 }
 
+/// Returns the public health status from each endpoint that answers before `deadline`. Needs no quorum.
+///
+/// # Errors
+///
+/// Fails if a certificate in the flags is invalid.
+#[doc(hidden)]
+pub async fn verdicts(flags: &ClusterFlags, deadline: Instant) -> anyhow::Result<Vec<Value>> {
+    let connector = flags.tls.connector(b"http/1.1")?;
+    let verdicts = flags.endpoints().into_iter().map(async |endpoint| {
+        let connector = connector.clone().filter(|_| endpoint.starts_with("https://"));
+        let response = before(deadline, page(&endpoint, connector, HEALTH_PAGE))
+            .await
+            .ok()?;
+        let (_, body) = response.split_once("\r\n\r\n")?;
+        serde_json::from_str::<Value>(body).ok()?.get("verdict").cloned()
+    });
+    Ok(join_all(verdicts).await.into_iter().flatten().collect())
+}
+
 async fn full_views(flags: &ClusterFlags, target: &Target, deadline: Instant) -> anyhow::Result<Vec<Value>> {
     let service = before(deadline, async {
         let channel = target.connect().await.map_err(|error| anyhow!(cause(&error)))?;
@@ -104,7 +123,7 @@ async fn public_view(
     let field =
         |body: &str, name: &str| serde_json::from_str::<Value>(body).unwrap_or_default()[name].clone();
     let (health, version, read) = tokio::join!(
-        body("/health?verbose&serializable=true"),
+        body(HEALTH_PAGE),
         body("/version"),
         body("/readyz/linearizable_read")
     );
@@ -125,3 +144,5 @@ async fn public_view(
 async fn before<T>(deadline: Instant, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     timeout_at(deadline, work).await.context("timed out")?
 }
+
+const HEALTH_PAGE: &str = "/health?verbose&serializable=true";

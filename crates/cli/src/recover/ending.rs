@@ -4,6 +4,7 @@ use super::intent::keep_flags;
 use super::options::flag;
 use super::{Options, show};
 use crate::local_member;
+use quorate::archive::Moment;
 use quorate::recovery::{Intent, Interrupted, PlanError, RecoveryError, Source, SourceId, Survey, plan};
 use quorate_ctl::output::shell_word;
 use std::collections::BTreeSet;
@@ -70,6 +71,9 @@ impl Ending {
                     "To keep the members' data, give them a new backup location. Until then, repair them with",
                     options.command_with("--ignore-backup"),
                 ),
+            PlanError::DifferentClusters(sides) if options.goal().moment != Moment::Latest => ending(Kind::NeedsChoice)
+                .with_choices(sides, options)
+                .suggest("Continuing with the backup restores its latest state. To then reach the earlier point, run", again),
             PlanError::SplitBrain(sides)
             | PlanError::DifferentClusters(sides)
             | PlanError::Incomparable(sides) => ending(Kind::NeedsChoice).with_choices(sides, options),
@@ -151,7 +155,8 @@ impl Ending {
     /// Explains an execution that has failed before it stopped any member.
     pub(super) fn not_started(error: RecoveryError, options: &Options) -> Self {
         let purpose = if matches!(error, RecoveryError::Refused(_)) {
-            "Fix this, or stop those members to recover without their data. Then run"
+            "Fix this, or stop those members to recover without their data. In a drill, make sure instead that the \
+             member list has no production address. Then run"
         } else {
             "Fix this, and run"
         };

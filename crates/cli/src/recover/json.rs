@@ -1,8 +1,8 @@
 //! The JSON output of `quorate recover`: one object, with the fields of the steps that were reached.
 
 use super::ending::Ending;
+use super::show::MemberSetup;
 use super::{show, show_progress};
-use crate::settings_file::Settings;
 use quorate::archive::{Goal, Moment, Point};
 use quorate::recovery::{Action, Outcome, Plan, Source, SourceId, Survey};
 use serde_json::{Value, json};
@@ -31,7 +31,7 @@ impl Record {
         self.0["target"] = json!({ "revision": revision, "time": point.map(|point| point.rfc3339()) });
     }
 
-    pub(super) fn set_plan(&mut self, plan: &Plan, survey: &Survey, settings: &Settings) {
+    pub(super) fn set_plan(&mut self, plan: &Plan, survey: &Survey, setup: MemberSetup) {
         let action = match plan.action {
             Action::Rebuild(_) => "rebuild",
             Action::Switchover(..) => "switchover",
@@ -46,7 +46,7 @@ impl Record {
             "rejoining": plan.rejoining,
             "resuming": plan.resuming,
             "losses": show::losses(plan, survey, None),
-            "warnings": show::warnings(plan, survey, settings),
+            "warnings": show::warnings(plan, survey, setup),
         });
     }
 
@@ -54,8 +54,8 @@ impl Record {
         self.0["credentials"] = json!(notes);
     }
 
-    pub(super) fn set_outcome(&mut self, outcome: &Outcome, before: &Survey, settings: &Settings) {
-        self.set_plan(&outcome.plan, before, settings);
+    pub(super) fn set_outcome(&mut self, outcome: &Outcome, before: &Survey, setup: MemberSetup) {
+        self.set_plan(&outcome.plan, before, setup);
         self.0["cluster_id"] = json!(outcome.cluster.to_string());
         self.0["old_data"] = json!(show_progress::old_data(outcome, before));
         self.0["remaining_steps"] = json!(show_progress::remaining_steps(outcome));

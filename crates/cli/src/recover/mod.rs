@@ -22,7 +22,6 @@ mod sources;
 pub(crate) use ending::next_commands;
 pub(crate) use options::Options;
 
-use crate::settings_file::Settings;
 use crate::snapshot::Output;
 use access::Access;
 use anyhow::{Context, anyhow};
@@ -38,6 +37,7 @@ use quorate::recovery::{
 };
 use quorate_ctl::{interrupt, output};
 use quorate_server::{AccessRule, ServerConfig, cluster_builder};
+use show::MemberSetup;
 use show_progress::ProgressLines;
 use sources::Sources;
 use std::hash::{BuildHasher, RandomState};
@@ -121,8 +121,11 @@ async fn recover(options: &Options, record: &mut Record) -> Result<Ending, Endin
         plan,
         options,
         record,
+        setup: MemberSetup {
+            is_migrating: member.settings.is_migrating(),
+            owns_examined_backup: sources.examines_own_backup(),
+        },
         member: member.config,
-        settings: member.settings,
         sources,
         survey,
         nonce: RandomState::new().hash_one(()),
@@ -137,7 +140,7 @@ struct Recovery<'a> {
     options: &'a Options,
     record: &'a mut Record,
     member: ServerConfig,
-    settings: Settings,
+    setup: MemberSetup,
     sources: Sources,
     survey: Survey,
     plan: Plan,
@@ -163,10 +166,10 @@ impl Recovery<'_> {
             target = Some(point.map_or_else(|| self.options.goal().to_string(), |point| point.to_string()));
             self.record.set_target(self.options.goal(), point);
         }
-        self.record.set_plan(&self.plan, &self.survey, &self.settings);
+        self.record.set_plan(&self.plan, &self.survey, self.setup);
         say(
             self.options,
-            &show::plan(&self.plan, &self.survey, &self.settings, target.as_deref()),
+            &show::plan(&self.plan, &self.survey, self.setup, target.as_deref()),
         );
         self.show_access();
         if self.options.dry_run {
@@ -175,19 +178,27 @@ impl Recovery<'_> {
         }
 
         self.confirm().await?;
-        self.prepare().await?;
-        // A certificate may have been revoked during the restore, or while the operator was reading the plan.
-        if let Some(access) = &mut self.access
-            && access.refresh(&self.survey, &self.sources).await
-        {
-            self.prepared = None;
+        for _ in 0..MAX_RESTORES {
             self.prepare().await?;
+            self.show_access();
+            if !self.options.yes || self.must_watch_backup() || planned_at.elapsed() > MAX_SURVEY_AGE {
+                self.plan_again().await?;
+            }
+            // The members can revoke certificates until they are fenced, so no slow step may follow this check.
+            if !self.has_access_changed().await {
+                self.show_access();
+                return self.execute().await;
+            }
+            self.prepared = None;
         }
-        self.show_access();
-        if !self.options.yes || self.must_watch_backup() || planned_at.elapsed() > MAX_SURVEY_AGE {
-            self.plan_again().await?;
+        Err(anyhow!(ACCESS_KEEPS_CHANGING).into())
+    }
+
+    async fn has_access_changed(&mut self) -> bool {
+        match &mut self.access {
+            Some(access) => access.refresh(&self.survey, &self.sources).await,
+            None => false,
         }
-        self.execute().await
     }
 
     async fn confirm(&self) -> Result<(), Ending> {
@@ -351,7 +362,7 @@ impl Recovery<'_> {
             }
         };
 
-        self.record.set_outcome(&outcome, &self.survey, &self.settings);
+        self.record.set_outcome(&outcome, &self.survey, self.setup);
         Ok(Ending::new(
             Kind::Recovered,
             show_progress::outcome(&outcome, &self.survey, &self.member.data_dir),
@@ -369,6 +380,9 @@ fn say(options: &Options, text: &str) {
 
 /// A survey takes about this long if a member is unreachable, so repeating it sooner would gain nothing.
 const MAX_SURVEY_AGE: Duration = Duration::from_secs(2);
+const MAX_RESTORES: usize = 3;
+const ACCESS_KEEPS_CHANGING: &str = "the cluster's users or roles changed during every restore; stop the client that \
+    changes them and try again, or pass --restore-credentials, which also restores revoked access";
 const REPEATED: &str = "
 The same command has already created this cluster, so the plan only completes that recovery.
 To discard the writes since then, add --start-over.";

@@ -2,7 +2,6 @@
 
 use super::revisions::is_unused_restore;
 use super::sources::STDIN;
-use crate::settings_file::Settings;
 use comfy_table::{Table, presets};
 use quorate::health::Span;
 use quorate::recovery::{
@@ -12,6 +11,14 @@ use quorate::recovery::{
 use quorate_ctl::output::size;
 use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;
+
+/// The local member's settings that affect the risks of a plan.
+#[derive(Clone, Copy)]
+pub(super) struct MemberSetup {
+    pub(super) is_migrating: bool,
+    /// True if the member is configured to write to the backup location that the plan has examined.
+    pub(super) owns_examined_backup: bool,
+}
 
 /// Describes the situation, the sources, and what was not reached.
 pub(super) fn survey(survey: &Survey, plan: Option<&Plan>) -> String {
@@ -124,7 +131,7 @@ fn mark(source: &Source, plan: &Plan) -> &'static str {
 }
 
 /// Describes the steps and the risks of a plan. `target` is the point that a point-in-time recovery has resolved.
-pub(super) fn plan(plan: &Plan, survey: &Survey, settings: &Settings, target: Option<&str>) -> String {
+pub(super) fn plan(plan: &Plan, survey: &Survey, setup: MemberSetup, target: Option<&str>) -> String {
     let steps = steps(plan, survey, target).into_iter().zip(1..);
     let numbered = String::from_iter(steps.map(|(step, number)| format!("\n  {number}. {step}")));
     let mut losses = losses(plan, survey, target);
@@ -134,7 +141,7 @@ pub(super) fn plan(plan: &Plan, survey: &Survey, settings: &Settings, target: Op
     format!(
         "\nPlan:{numbered}{}{}",
         section("What may be lost", losses),
-        section("WARNING", warnings(plan, survey, settings))
+        section("WARNING", warnings(plan, survey, setup))
     )
 }
 
@@ -286,9 +293,9 @@ fn loss(loss: &Loss, survey: &Survey) -> String {
     }
 }
 
-pub(super) fn warnings(plan: &Plan, survey: &Survey, settings: &Settings) -> Vec<String> {
+pub(super) fn warnings(plan: &Plan, survey: &Survey, setup: MemberSetup) -> Vec<String> {
     let mut lines = Vec::new();
-    if plan.rebuild().is_some() && settings.is_migrating() {
+    if plan.rebuild().is_some() && setup.is_migrating {
         lines.push(
             "This plan ends the live migration (--replicate-from). The recovered cluster accepts writes, and nothing \
              is replicated to or from etcd. If etcd is still the source, start this cluster with empty data \
@@ -303,10 +310,10 @@ pub(super) fn warnings(plan: &Plan, survey: &Survey, settings: &Settings) -> Vec
                 .to_owned(),
         );
     }
-    if may_be_drill(plan) {
+    if setup.owns_examined_backup && may_be_drill(plan) {
         lines.push(
-            "If the members are configured with this backup location, and the original cluster is not writing to it, \
-             the new cluster takes it over. For a drill, give them their own location and use --source."
+            "The new cluster takes over this backup location, unless the original cluster is still writing to it. For \
+             a drill, give the members their own location and use --source."
                 .to_owned(),
         );
     }

@@ -23,6 +23,7 @@ use tokio::task::{block_in_place, spawn_blocking};
 /// The members, the continuous backup, and the paths that the operator has named.
 pub(super) struct Sources {
     pub(super) client: recovery::LocalMember,
+    member: LocalMember,
     pub(super) backup: Option<BackupLocation>,
     backup_timeout: Duration,
     requested_lineage: Option<u64>,
@@ -74,6 +75,7 @@ impl Sources {
             options.source.iter().partition(|name| is_backup_location(name));
         let mut sources = Self {
             client: member.recovery_client(),
+            member: member.clone(),
             backup: select_backup(member, options, &locations)?,
             backup_timeout: options.backup_timeout,
             requested_lineage: options.lineage,
@@ -98,6 +100,12 @@ impl Sources {
             sources.add_path(name)?;
         }
         Ok(sources)
+    }
+
+    /// True if the examined backup location is the one to which the local member writes.
+    pub(super) fn examines_own_backup(&self) -> bool {
+        let both = self.backup.as_ref().zip(self.member.options.backup.as_ref());
+        both.is_some_and(|(examined, own)| is_same_location(&examined.config, own))
     }
 
     /// Reads a snapshot file or a data directory, and includes it in later surveys.
@@ -168,13 +176,14 @@ impl Sources {
 
     async fn survey_members(&self) -> anyhow::Result<Survey> {
         let started = Instant::now();
-        loop {
-            let survey = self.client.survey_for_plan().await?;
-            if !has_leader_without_quorum(&survey) || started.elapsed() >= LEADER_TIMEOUT {
-                return Ok(survey);
-            }
+        let mut survey = self.client.survey_for_plan().await?;
+        while has_leader_without_quorum(&survey) && started.elapsed() < LEADER_TIMEOUT {
             tokio::time::sleep(RETRY_PAUSE).await;
+            survey = self.client.survey_for_plan().await?;
         }
+        let deadline = Instant::now() + CLIENT_PORT_TIMEOUT;
+        self.member.check_client_ports(&mut survey, deadline.into()).await;
+        Ok(survey)
     }
 
     async fn survey_backup(&self) -> anyhow::Result<Result<Catalog, String>> {
@@ -265,7 +274,7 @@ fn select_backup(
     let own = own_backup(member, options);
     let named = locations.first().map(|url| ArchiveConfig::new(url)).transpose()?;
     let (mut config, is_from_command_line) = match (own, named) {
-        (Some(own), Some(named)) if own.url() != named.url() => (named, true),
+        (Some(own), Some(named)) if !is_same_location(&own, &named) => (named, true),
         (Some(own), _) => (own, false),
         (None, Some(named)) => (named, true),
         (None, None) => return Ok(None),
@@ -277,6 +286,13 @@ fn select_backup(
         config,
         is_from_command_line,
     }))
+}
+
+/// Symbolic links are not resolved, because the member's own location may be a mount that hangs.
+fn is_same_location(one: &ArchiveConfig, other: &ArchiveConfig) -> bool {
+    let normalized =
+        |config: &ArchiveConfig| std::path::absolute(config.url()).unwrap_or_else(|_| config.url().into());
+    normalized(one) == normalized(other)
 }
 
 pub(super) fn is_backup_location(name: &str) -> bool {
@@ -377,4 +393,6 @@ pub(super) const STDIN: &str = "-";
 const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
 /// Several uploads of a busy cluster. Waiting for the heartbeat of an idle one would delay a failover too much.
 const WATCH_TIME: Duration = Duration::from_secs(3);
+/// As long as the survey waits for a peer port.
+const CLIENT_PORT_TIMEOUT: Duration = Duration::from_millis(1500);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

@@ -36,10 +36,16 @@ pub(super) struct Evidence {
     pub(super) local: Option<LocalMember>,
     /// The flags that have selected it.
     pub(super) local_flags: local_member::Flags,
-    /// True if the cluster has no leader, and its continuous backup could not be examined.
-    pub(super) is_backup_unread: bool,
+    /// Set if the cluster has no leader, and its continuous backup could not be examined.
+    pub(super) backup_failure: Option<BackupFailure>,
     /// What could not be examined, and why.
     pub(super) notes: Vec<String>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum BackupFailure {
+    Error,
+    Timeout,
 }
 
 impl Evidence {
@@ -226,26 +232,41 @@ async fn through_peer_port(local: LocalMember, deadline: Instant) -> anyhow::Res
         .reports
         .values()
         .any(|report| report.activity == Activity::Serving);
-    match local.options.backup.clone() {
-        None => {}
+    if !has_leader {
+        examine_outage(&mut evidence, &local, deadline).await;
+    } else if let Some(backup) = local.options.backup.clone() {
         // The leader reports a backup that is inaccessible, so a failure needs no note.
-        Some(backup) if has_leader => {
-            if let Ok(Some(survey)) = find_rollback(&client, survey.clone(), backup, deadline).await {
-                evidence.survey = survey;
-            }
+        if let Ok(Some(survey)) = find_rollback(&client, survey.clone(), backup, deadline).await {
+            evidence.survey = survey;
         }
-        Some(backup) => match read_backup(backup, deadline).await {
-            Ok(sources) => evidence.survey.external = sources,
-            Err(error) => {
-                evidence.is_backup_unread = true;
-                evidence
-                    .notes
-                    .push(format!("The continuous backup could not be examined: {error}"));
-            }
-        },
     }
     evidence.local = Some(local);
     Ok(evidence)
+}
+
+/// Examines the backup and the client ports concurrently, because either can use up the remaining time.
+async fn examine_outage(evidence: &mut Evidence, local: &LocalMember, deadline: Instant) {
+    let client_ports = local.check_client_ports(&mut evidence.survey, deadline - FALLBACK_TIME);
+    let backup = async {
+        let sources = read_backup(local.options.backup.clone()?, deadline).await;
+        Some((sources, Instant::now()))
+    };
+    let ((), backup) = tokio::join!(client_ports, backup);
+    match backup {
+        None => {}
+        Some((Ok(sources), _)) => evidence.survey.external = sources,
+        Some((Err(error), failed_at)) => {
+            let failure = if failed_at < deadline {
+                BackupFailure::Error
+            } else {
+                BackupFailure::Timeout
+            };
+            evidence.backup_failure = Some(failure);
+            evidence
+                .notes
+                .push(format!("The continuous backup could not be examined: {error}"));
+        }
+    }
 }
 
 async fn read_backup(backup: ArchiveConfig, deadline: Instant) -> anyhow::Result<Vec<Source>> {
@@ -300,19 +321,18 @@ fn unparsable(source: &str) -> String {
 }
 
 async fn through_client_port(options: &Options, deadline: Instant) -> anyhow::Result<Evidence> {
+    let selected_by = client_selector(options)?;
     let flags = options.cluster.clone();
     let remaining = deadline.saturating_duration_since(Instant::now());
     let runtime = Handle::current();
     // The search for a local member may have switched to its user, who cannot read the operator's credentials.
     let ask = move || write_as_operator(|| runtime.block_on(diagnosis::ask(&flags, remaining)));
     let answers = spawn_blocking(ask).await??;
+    ensure!(!answers.is_empty(), "no endpoints specified; set --endpoints");
 
     let mut evidence = Evidence {
         examined_from: Vec::from_iter(answers.iter().map(|answer| answer.endpoint.as_str())).join(", "),
-        selected_by: options
-            .client_flag
-            .or_else(selection::client_variable)
-            .unwrap_or("default"),
+        selected_by,
         ..Evidence::default()
     };
     let mut login_error = None;
@@ -347,6 +367,25 @@ async fn through_client_port(options: &Options, deadline: Instant) -> anyhow::Re
         ));
     }
     Ok(evidence)
+}
+
+/// Returns the flag or variable that has supplied the endpoints.
+fn client_selector(options: &Options) -> anyhow::Result<&'static str> {
+    if options.client_flag == Some("--credentials")
+        && let Some(endpoints) = selection::named_endpoints()
+    {
+        // Only TLS proves that these endpoints belong to the cluster that has issued the credentials.
+        ensure!(
+            !endpoints.iter().any(|url| url.starts_with("http://")),
+            "ETCDCTL_ENDPOINTS replaces the endpoints in --credentials with plaintext ones, which may belong to \
+             another cluster; unset it, or pass --endpoints"
+        );
+        return Ok(selection::ENDPOINTS);
+    }
+    Ok(options
+        .client_flag
+        .or_else(selection::client_variable)
+        .unwrap_or("default"))
 }
 
 /// Describes a directory from an older release or a restore. Without its TLS settings, no peer can be asked.
@@ -396,5 +435,7 @@ async fn read_disk<T: Send + 'static>(
 
 /// Leaves time to start the process and print the result within 3 seconds.
 const TIMEOUT: Duration = Duration::from_millis(2500);
+/// Reserved for asking the named endpoints, in case the local directory is left over from another cluster.
+const FALLBACK_TIME: Duration = Duration::from_millis(500);
 const SLOW_DISK: &str = "timed out reading the local member's files; check its disk and CPU load, or run \
     `quorate recover --dry-run`, which waits longer";

@@ -62,7 +62,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
     #[command(flatten, next_help_heading = "Remote access")]
-    cluster: ClusterFlags,
+    pub(crate) cluster: ClusterFlags,
     /// The flag on the command line that selects the client port, if there is one.
     #[arg(skip)]
     pub(crate) client_flag: Option<&'static str>,

@@ -1,6 +1,6 @@
 //! Combines the members' findings and the survey's diagnosis into a list of problems, with one entry for each cause.
 
-use super::evidence::Evidence;
+use super::evidence::{BackupFailure, Evidence};
 use super::members::{self, Member};
 use super::view::View;
 use crate::recover::next_commands;
@@ -86,7 +86,7 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
             problems.retain(|problem| !problem.is_any_of(&[Cause::NoLeader]));
             FIX_CONNECTION.clone_into(&mut problem.advice);
         }
-        if finding.cause == Cause::NoData && evidence.is_backup_unread {
+        if finding.cause == Cause::NoData && evidence.backup_failure.is_some() {
             problem = Problem::new(Cause::NeedsRecovery, None, BACKUP_UNREAD.to_owned());
         }
         for (purpose, command) in next_commands(&evidence.survey, &evidence.local_flags) {
@@ -95,19 +95,10 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
         if finding.cause == Cause::RecoveryUnfinished && evidence.survey.interrupted().is_some() {
             RESUME_RECOVERY.clone_into(&mut problem.advice);
         }
-        let is_new = evidence
-            .local
-            .as_ref()
-            .is_some_and(|local| crate::start::awaits_bootstrap(&local.config));
-        if is_new && problem.is_any_of(&[Cause::NoData]) {
-            problem = Problem {
-                advice: START_ALL_MEMBERS.to_owned(),
-                ..Problem::new(
-                    Cause::NoData,
-                    None,
-                    "this member has never joined a cluster".to_owned(),
-                )
-            };
+        if finding.cause == Cause::NoData
+            && let Some(waiting) = awaited_bootstrap(evidence)
+        {
+            problem = waiting;
         }
         problems.insert(0, problem);
     } else if is_unexplained {
@@ -117,6 +108,27 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
     problems.sort_by_key(|problem| !problem.is_any_of(&[Cause::SplitBrain]));
     merge_symptoms(&mut problems, members);
     problems
+}
+
+/// Explains the lack of data, if the local member is waiting for its first cluster.
+fn awaited_bootstrap(evidence: &Evidence) -> Option<Problem> {
+    if !crate::start::awaits_bootstrap(&evidence.local.as_ref()?.config) {
+        return None;
+    }
+    let advice = match evidence.backup_failure {
+        None => START_ALL_MEMBERS,
+        Some(BackupFailure::Error) => FIX_BACKUP_LOCATION,
+        // This may be a replacement machine with a large backup.
+        Some(BackupFailure::Timeout) => return None,
+    };
+    Some(Problem {
+        advice: advice.to_owned(),
+        ..Problem::new(
+            Cause::NoData,
+            None,
+            "this member has never joined a cluster".to_owned(),
+        )
+    })
 }
 
 pub(super) fn absence(evidence: &Evidence, member: &Member) -> Problem {
@@ -209,11 +221,13 @@ const KNOWN_TO_SOME: [Cause; 3] = [
 
 const RESUME_RECOVERY: &str = "If that recovery was interrupted, run it again with the same flags.";
 const FIX_CONNECTION: &str = "Fix that error: compare the members' cluster files or peer TLS settings, their peer \
-    addresses and their clocks. The cluster may be working, so also run `quorate status` on another member's machine.";
+    addresses, firewalls and clocks. The cluster may be working, so also run `quorate status` on another member's machine.";
 
-/// `quorate recover` waits longer for the backup than this command can.
 const START_ALL_MEMBERS: &str =
     "Start every member in the cluster file. A new cluster forms when all are running.";
+const FIX_BACKUP_LOCATION: &str = "Make sure that the backup location exists, is mounted and is accessible. A new \
+    cluster forms when all members are running and have found it empty. If it contains a backup, run `quorate recover`.";
+/// `quorate recover` waits longer for the backup than this command can.
 const BACKUP_UNREAD: &str =
     "no reachable member has usable data, and the continuous backup could not be examined";
 

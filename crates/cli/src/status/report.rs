@@ -413,7 +413,7 @@ mod tests {
         evidence.survey.reports.insert("a".to_owned(), empty);
         assert_eq!(problems::list(&evidence, &[])[0].cause, "no_data");
 
-        evidence.is_backup_unread = true;
+        evidence.backup_failure = Some(crate::status::evidence::BackupFailure::Timeout);
         assert_eq!(problems::list(&evidence, &[])[0].cause, "needs_recovery");
     }
 

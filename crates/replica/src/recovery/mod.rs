@@ -81,6 +81,9 @@ pub struct LocalMember {
     pub plaintext_peers: Plaintext,
     /// The address (`host:port`) on which it listens. Defaults to its address in `peers`.
     pub listen: Option<String>,
+    /// A loopback address on which it also listens. It is used if a firewall blocks the advertised address.
+    #[doc(hidden)]
+    pub loopback: Option<String>,
 }
 
 /// The reason why a survey, recovery or request has failed.
@@ -135,6 +138,7 @@ impl LocalMember {
             credentials: PeerCredentials::default(),
             plaintext_peers: Plaintext::Refused,
             listen: None,
+            loopback: None,
         }
     }
 
@@ -195,8 +199,9 @@ impl LocalMember {
     fn route_to(&self, address: &str) -> Route {
         let is_own = self.own_peer().is_ok_and(|own| own.address == address);
         let listen = self
-            .listen
+            .loopback
             .as_deref()
+            .or(self.listen.as_deref())
             .filter(|listen| is_own && *listen != address);
         Route {
             address: address.to_owned(),

@@ -10,8 +10,10 @@ mod offline;
 pub use crate::compat::make_self_contained;
 pub(crate) use directory::{examine, examine_contents, failed, is_used};
 pub use directory::{inspect, owner};
+#[doc(hidden)]
+pub use offline::is_locked;
+pub(crate) use offline::is_unlocked;
 pub use offline::{OfflineDirectory, OfflineError};
-pub(crate) use offline::{is_locked, is_unlocked};
 pub use quorate_node::storage::*;
 #[doc(hidden)]
 pub use quorate_wal::{Disk, OpenMode, OsDisk, create_private, inherit_owner};

@@ -284,7 +284,8 @@ fn lock(path: &Path) -> Result<Option<File>, OfflineError> {
 }
 
 /// True if a node or another writer is using the directory. Creates no file.
-pub(crate) fn is_locked(path: &Path) -> bool {
+#[must_use]
+pub fn is_locked(path: &Path) -> bool {
     matches!(lock(path), Err(OfflineError::InUse(_)))
 }
 

@@ -46,9 +46,11 @@ pub(super) fn decide(restored: &Version, known: &[Version], admin: Option<&Certi
     let own = known.iter().filter(|version| version.is_own);
     let mut own_admins = BTreeSet::from_iter(own.flat_map(|version| initial_admins(&version.list)));
     own_admins.extend(admin.map(|record| record.serial.as_str()));
-    if !newest.is_own && are_different_secrets(&own_admins, &initial_admins(&newest.list)) {
+    let is_other_deployment =
+        !newest.is_own && are_different_secrets(&own_admins, &initial_admins(&newest.list));
+    if is_other_deployment {
         remove_roles(&mut decision.list, |role| {
-            role.starts_with(CertificateRecord::PREFIX) || role.starts_with(MARKER_PREFIX)
+            role.starts_with(CertificateRecord::PREFIX) || role.starts_with(CertificateRecord::MARKER_PREFIX)
         });
     }
 
@@ -56,6 +58,13 @@ pub(super) fn decide(restored: &Version, known: &[Version], admin: Option<&Certi
         .into_iter()
         .filter(|version| version.is_own && !version.list.users.is_empty());
     if let Some(own) = with_users.reduce(newer) {
+        if is_other_deployment {
+            // A certificate of this cluster must not gain the roles of another cluster's user with the same name.
+            decision
+                .list
+                .users
+                .retain(|name, _| !own.list.users.contains_key(name));
+        }
         merge(&mut decision.list, own.list.clone());
         decision.kept = Some(own.source.clone());
     }
@@ -73,6 +82,16 @@ pub(super) fn changed_users(one: &AccessList, other: &AccessList) -> BTreeSet<Us
                 .any(|role| one.roles.get(role) != other.roles.get(role))
     });
     changed.map(|(name, _)| name.clone()).collect()
+}
+
+/// Returns the users who have a certificate in `list` that `other` does not accept.
+pub(super) fn users_with_added_certificates(list: &AccessList, other: &AccessList) -> BTreeSet<UserName> {
+    let is_added = |role: &RoleName| serial_in(role.as_str()).is_some() && !other.roles.contains_key(role);
+    let holders = list
+        .users
+        .iter()
+        .filter(|(_, user)| user.roles.iter().any(is_added));
+    holders.map(|(name, _)| name.clone()).collect()
 }
 
 /// True if the cluster of `later` has replaced that of `earlier`, and knew all of its entries.
@@ -145,7 +164,7 @@ fn precedence(version: &Version, other: &Version) -> Precedence {
 fn initial_admins(list: &AccessList) -> BTreeSet<&str> {
     list.roles
         .keys()
-        .filter_map(|role| role.as_str().strip_prefix(MARKER_PREFIX))
+        .filter_map(|role| role.as_str().strip_prefix(CertificateRecord::MARKER_PREFIX))
         .collect()
 }
 
@@ -196,5 +215,3 @@ fn remove_roles(list: &mut AccessList, is_removed: impl Fn(&str) -> bool) {
         user.roles.retain(is_kept);
     }
 }
-
-const MARKER_PREFIX: &str = "initial-admin:";

@@ -11,9 +11,11 @@ use super::sources::Sources;
 use super::{Options, show};
 use crate::local_member::LocalMember;
 use bytes::Bytes;
-use decision::{Decision, Version, changed_users, decide, succeeds};
+use decision::{Decision, Version, changed_users, decide, succeeds, users_with_added_certificates};
 use quorate::archive::ArchiveConfig;
-use quorate::recovery::{Activity, Condition, Intent, Loss, Plan, Slot, Source, SourceId, Survey};
+use quorate::recovery::{
+    Activity, Condition, Intent, Loss, Plan, Slot, Source, SourceId, Survey, Unreachable,
+};
 use quorate_ctl::cluster_file::ClusterFile;
 use quorate_kv::{AccessList, AuthStore, UserName};
 use quorate_server::AccessRule;
@@ -33,6 +35,8 @@ pub(super) struct Access {
     known: Vec<Version>,
     /// The sources that may have a newer list, each with the reason why it was not read.
     unread: Vec<(Source, String)>,
+    /// The sources that the survey could not reach. Empty if a member with a leader has supplied the current list.
+    unreachable: Vec<Unreachable>,
     own_backup: Option<ArchiveConfig>,
     /// False if `--source` names another backup location.
     is_own_backup: bool,
@@ -58,17 +62,14 @@ impl Access {
             .config
             .cluster_secret()
             .and_then(|path| ClusterFile::read(path).ok());
-        let backup_url = sources
-            .backup
-            .as_ref()
-            .map(|backup| backup.read(ArchiveConfig::url));
         let mut access = Self {
             chosen,
             restored: Arc::default(),
             known: Vec::new(),
             unread: Vec::new(),
+            unreachable: Vec::new(),
             own_backup: member.options.backup.clone(),
-            is_own_backup: backup_url == member.options.backup.as_ref().map(ArchiveConfig::url),
+            is_own_backup: sources.examines_own_backup(),
             admin: file.and_then(|file| file.settings.admin_certificate),
             keeps_current,
         };
@@ -86,6 +87,14 @@ impl Access {
         access
             .unread
             .retain(|(source, _)| !is_covered(source, &access.known, survey));
+        let is_current = |version: &Version| activity(&version.source.id, survey) == Some(Activity::Serving);
+        if !access.known.iter().any(is_current) {
+            let with_users = survey
+                .unreachable
+                .iter()
+                .filter(|source| !is_witness(&source.id, survey));
+            access.unreachable = with_users.cloned().collect();
+        }
         Some(access)
     }
 
@@ -149,11 +158,10 @@ impl Access {
                 self.admin.is_some() || self.known.iter().any(|version| !version.list.users.is_empty());
             return Vec::from_iter(has_users.then(|| self.undecided_note()));
         };
-        let list = self
-            .restored
-            .get()
-            .filter(|_| !self.keeps_current)
-            .unwrap_or(&decision.list);
+        let list = &match self.restored.get().filter(|_| !self.keeps_current) {
+            Some(restored) => self.decide(restored.clone(), &[]).list,
+            None => decision.list,
+        };
         let mut notes = Vec::new();
         if let Some(kept) = decision
             .kept
@@ -166,21 +174,16 @@ impl Access {
             ));
         }
         for version in self.known.iter().filter(|version| version.is_own) {
-            let changed = changed_users(&version.list, list);
-            if !changed.is_empty() {
-                notes.push(format!(
-                    "The access of {} will differ from that in {}.",
-                    users(&changed),
-                    show::label(&version.source.id)
-                ));
-            }
+            notes.extend(differences(list, version));
         }
 
         let mut unverified = decision.unverified.clone();
-        for (source, reason) in self.unread.iter().filter(|_| !list.users.is_empty()) {
+        let unread = self.unread.iter().map(|(source, reason)| (&source.id, reason));
+        let unreachable = self.unreachable.iter().map(|source| (&source.id, &source.reason));
+        for (id, reason) in unread.chain(unreachable).filter(|_| !list.users.is_empty()) {
             notes.push(format!(
                 "The latest users of {} were NOT read: {reason}.",
-                show::label(&source.id)
+                show::label(id)
             ));
             unverified.extend(list.users.keys().cloned());
         }
@@ -238,6 +241,29 @@ impl Access {
     }
 }
 
+/// Describes how the new cluster's `list` differs from that of another source.
+fn differences(list: &AccessList, other: &Version) -> Vec<String> {
+    let source = show::label(&other.source.id);
+    let mut notes = Vec::new();
+    let changed = changed_users(&other.list, list);
+    if !changed.is_empty() {
+        notes.push(format!(
+            "The access of {} will differ from that in {source}.",
+            users(&changed)
+        ));
+    }
+    // A revocation leaves no record, so it looks like a certificate that only the other history has issued.
+    let holders = users_with_added_certificates(list, &other.list);
+    if !holders.is_empty() {
+        notes.push(format!(
+            "Certificates of {} will work although {source} does not accept them. If they were revoked there, \
+             revoke them again.",
+            users(&holders)
+        ));
+    }
+    notes
+}
+
 fn chosen_source(plan: &Plan, survey: &Survey, lineage: Option<u64>) -> Option<Source> {
     // The plan of a point-in-time recovery names the newest lineage, whichever one is restored.
     if lineage.is_some()
@@ -285,6 +311,16 @@ fn candidates(chosen: &Source, plan: &Plan, survey: &Survey) -> Vec<Source> {
         )
     });
     sources
+}
+
+fn is_witness(id: &SourceId, survey: &Survey) -> bool {
+    let SourceId::Member(name, _) = id else {
+        return false;
+    };
+    survey
+        .peers
+        .get(name)
+        .is_some_and(|peer| peer.kind == quorate::MemberKind::Witness)
 }
 
 /// True if a member of release 0.2.2 builds the new cluster, which always has the users of that member's data.

@@ -5,7 +5,7 @@ use crate::privileges::read_as_operator;
 use crate::recover::prepare::Prepared;
 use crate::recover::sources::{LocalCopy, Sources};
 use crate::snapshot::interruptible;
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use quorate::archive::{ArchiveConfig, ArchiveError, Scratch};
 use quorate::recovery::{Activity, Slot, SourceId, Survey};
 use quorate_kv::AccessList;
@@ -26,9 +26,11 @@ pub(super) async fn read(
     let list = match id {
         SourceId::Member(name, _) if runs_node(id, survey) => {
             let peer = survey.peers.get(name).context("its address is unknown")?;
-            current_access(&sources.client, name, &peer.address)
-                .await
-                .map_err(|reason| anyhow!(reason))?
+            match current_access(&sources.client, name, &peer.address).await {
+                Ok(list) => list,
+                Err(reason) if *name == survey.local => bail!(reason),
+                Err(reason) => bail!("{reason}; {RUN_THERE}"),
+            }
         }
         SourceId::Member(name, slot) if *name == survey.local => {
             block_in_place(|| of_directory(&sources.client.data_dir.join(slot.path())))?
@@ -38,7 +40,7 @@ pub(super) async fn read(
             let (copy, _) = sources.paths.get(name).context("it was not examined")?;
             block_in_place(|| read_as_operator(|| of_copy(copy)))?
         }
-        SourceId::Member(..) | _ => bail!("to read them, run this command on that member's machine"),
+        SourceId::Member(..) | _ => bail!(RUN_THERE),
     };
     Ok((list, None))
 }
@@ -93,3 +95,5 @@ async fn of_backup(
     })
     .await
 }
+
+const RUN_THERE: &str = "to read them, run this command on that member's machine";
