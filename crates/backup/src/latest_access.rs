@@ -57,8 +57,9 @@ impl Archived {
         if goal.lineage.is_some() && matches!(latest, Err(ArchiveError::Ambiguous(_))) {
             latest = Self::latest_access(archive, goal.lineage, scratch, watch);
         }
+        let may_be_other_lineage = goal.lineage.is_some() || self.later_lineages > 0;
         let error = match latest {
-            Ok((latest, None)) if goal.lineage.is_some() && latest != self.state.access() => {
+            Ok((latest, None)) if may_be_other_lineage && latest != self.state.access() => {
                 self.state.set_access(latest);
                 return Some(
                     "using the latest users and certificates in the backup, which may be from a later lineage; if a \

@@ -89,6 +89,21 @@ pub enum SourceId {
     Path(String),
 }
 
+impl Source {
+    /// True for a backup lineage that has taken over from `original`, but may belong to a drill. The backup's catalog
+    /// marks such a lineage as accounting for none of the original's entries.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_be_drill_of(&self, original: &Source) -> bool {
+        let ancestors = &self.data.ancestry.ancestors;
+        let accounted = original
+            .data
+            .cluster()
+            .and_then(|cluster| ancestors.get(&cluster));
+        matches!(self.id, SourceId::Backup(Some(_))) && accounted.is_some_and(|last| last.index.0 == 0)
+    }
+}
+
 impl Slot {
     /// Returns the path of the slot, relative to the data directory.
     #[must_use]

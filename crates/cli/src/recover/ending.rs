@@ -62,6 +62,7 @@ impl Ending {
         let ending = |kind| Self::new(kind, format!("Nothing was changed: {error}."));
         let failed = Self::new(Kind::Failed, format!("{error}. Nothing was changed."));
         let again = options.repeated_with("");
+        let has_target = options.goal().moment != Moment::Latest;
         match error {
             PlanError::Healthy => ending(Kind::NotNeeded).with_healthy_choices(survey, options),
             PlanError::QuorumIntact | PlanError::AlreadyActive(_) => ending(Kind::NotNeeded),
@@ -71,9 +72,10 @@ impl Ending {
                     "To keep the members' data, give them a new backup location. Until then, repair them with",
                     options.command_with("--ignore-backup"),
                 ),
-            PlanError::DifferentClusters(sides) if options.goal().moment != Moment::Latest => ending(Kind::NeedsChoice)
+            PlanError::DifferentClusters(sides) if has_target => ending(Kind::NeedsChoice)
                 .with_choices(sides, options)
-                .suggest("Continuing with the backup restores its latest state. To then reach the earlier point, run", again),
+                .suggest(AFTER_KEEPING_BACKUP, again),
+            PlanError::SplitBrain(sides) if has_target => ending(Kind::NeedsChoice).with_lineages(sides, options),
             PlanError::SplitBrain(sides)
             | PlanError::DifferentClusters(sides)
             | PlanError::Incomparable(sides) => ending(Kind::NeedsChoice).with_choices(sides, options),
@@ -170,6 +172,17 @@ impl Ending {
         })
     }
 
+    /// Suggests the same point-in-time recovery from each of the lineages.
+    fn with_lineages(mut self, sources: &[Source], options: &Options) -> Self {
+        for source in sources {
+            if let SourceId::Backup(Some(lineage)) = source.id {
+                let purpose = format!("To restore from {}", show::source(source));
+                self = self.suggest(purpose, options.repeated_with(&format!("--lineage {lineage}")));
+            }
+        }
+        self
+    }
+
     fn with_running_members(self, remedy: &str, names: &BTreeSet<String>, options: &Options) -> Self {
         let flags = Vec::from_iter(names.iter().map(|name| flag("--abandon", name)));
         self.suggest(
@@ -198,8 +211,8 @@ impl Ending {
                 continue;
             }
             let purpose = format!(
-                "Start member {name:?}, with an empty disk if necessary. If it does not rejoin, run this on its \
-                 machine"
+                "Make sure that member {name:?} is running and reachable. If its disk is lost, start it with an \
+                 empty one. If it does not rejoin, run this on its machine"
             );
             self = self.suggest(purpose, "quorate recover".to_owned());
         }
@@ -317,5 +330,7 @@ impl fmt::Display for Ending {
     }
 }
 
+const AFTER_KEEPING_BACKUP: &str =
+    "If you keep the backup, its latest state is restored. To go back to the requested point afterward, run";
 const SAME_DURATION: &str = "Nothing was changed: this cluster was created by a recovery with the same duration in \
                              --time, and may have accepted writes since.";

@@ -184,7 +184,8 @@ impl Recovery<'_> {
             if !self.options.yes || self.must_watch_backup() || planned_at.elapsed() > MAX_SURVEY_AGE {
                 self.plan_again().await?;
             }
-            // The members can revoke certificates until they are fenced, so no slow step may follow this check.
+            // An administrator can revoke certificates until the members are fenced, so no slow step may follow
+            // this check.
             if !self.has_access_changed().await {
                 self.show_access();
                 return self.execute().await;

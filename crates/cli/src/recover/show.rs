@@ -185,7 +185,7 @@ fn steps(plan: &Plan, survey: &Survey, target: Option<&str>) -> Vec<String> {
     }
     if !plan.resuming.is_empty() {
         steps.push(format!(
-            "Resume {}, which an earlier recovery has stopped.",
+            "Resume {} with the existing data.",
             members(&plan.resuming)
         ));
     }

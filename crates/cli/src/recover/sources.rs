@@ -153,6 +153,7 @@ impl Sources {
         }
         let (mut survey, lineages) = tokio::try_join!(self.survey_members(), self.survey_backup())?;
         survey.abandoned.clone_from(&self.abandoned);
+        survey.requested_lineage = self.requested_lineage;
         match self.lineages.insert(lineages).clone() {
             Ok(catalog) => {
                 survey.external = catalog.sources_for(&survey);
@@ -393,6 +394,6 @@ pub(super) const STDIN: &str = "-";
 const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
 /// Several uploads of a busy cluster. Waiting for the heartbeat of an idle one would delay a failover too much.
 const WATCH_TIME: Duration = Duration::from_secs(3);
-/// As long as the survey waits for a peer port.
+/// Equal to the survey's timeout for a peer port.
 const CLIENT_PORT_TIMEOUT: Duration = Duration::from_millis(1500);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

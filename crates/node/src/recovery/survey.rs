@@ -30,6 +30,8 @@ pub struct Survey {
     pub liveness: BTreeMap<String, Liveness>,
     /// The unreachable members that the operator has decided to continue without, even if they may be running a cluster.
     pub abandoned: BTreeSet<String>,
+    /// The lineage of the continuous backup that the operator has selected for a point-in-time recovery.
+    pub requested_lineage: Option<u64>,
     /// The arguments with which the operator has selected a source or target. Fenced members record them, and report
     /// them to any peer, so they must contain no secrets. If empty, the members record the intent.
     pub request: Vec<String>,

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use quorate_raft::NodeId;
 
 use self::histories::History;
-use super::{Action, Activity, Intent, MemberReport, Plan, PlanError, Slot, SourceId, Survey};
+use super::{Action, Activity, Intent, MemberReport, Plan, PlanError, Slot, Source, SourceId, Survey};
 
 /// Plans the recovery that fulfills `intent`. This is a pure function, so calling it changes nothing.
 ///
@@ -157,7 +157,24 @@ fn point_in_time(survey: &Survey, histories: &[History]) -> Result<Plan, PlanErr
             ]));
         }
     }
-    rebuild::plan(survey, &[backup])
+    rebuild::plan(survey, &[lineage_to_restore(survey, backup)?])
+}
+
+/// Returns the requested lineage if the survey describes it, and otherwise the `newest` one.
+fn lineage_to_restore<'a>(survey: &'a Survey, newest: &'a Source) -> Result<&'a Source, PlanError> {
+    let mut lineages = survey
+        .external
+        .iter()
+        .filter(|source| matches!(source.id, SourceId::Backup(Some(_))) && source.data.is_restorable());
+    if survey.requested_lineage.is_some() {
+        let requested = lineages.find(|source| source.id == SourceId::Backup(survey.requested_lineage));
+        return Ok(requested.unwrap_or(newest));
+    }
+    // The same time or revision may exist in both, and the credentials of a drill must not enter the original.
+    match lineages.find(|original| newest.may_be_drill_of(original)) {
+        Some(original) => Err(PlanError::SplitBrain(vec![original.clone(), newest.clone()])),
+        None => Ok(newest),
+    }
 }
 
 fn replace(survey: &Survey, history: &History, name: &str) -> Result<Plan, PlanError> {
@@ -195,10 +212,16 @@ fn continue_with(survey: &Survey, history: &History, mut rejoining: BTreeSet<Str
     let mut resuming = BTreeSet::new();
     let mut losses = Vec::new();
     let has_reached_all = survey.peers.keys().all(|name| survey.reports.contains_key(name));
+    // Without a leader, a member also waits for the newer data of a stopped one. Only starting that one helps.
+    let has_stopped_member = history
+        .members()
+        .any(|name| survey.reports[name].activity == Activity::Stopped);
+    let may_await_stopped_member = has_stopped_member && !history.is_serving(survey);
     for (name, report) in &survey.reports {
         // The process may be waiting to join a successor that has since been lost. A fence makes it forget that, which
         // is safe only if the successor cannot be on an unreachable member.
         let is_stranded = has_reached_all
+            && !may_await_stopped_member
             && report.activity == Activity::Waiting
             && report.usable_in(history.cluster).is_some();
         if needs_to_rejoin(report, history) {

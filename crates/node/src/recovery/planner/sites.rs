@@ -1,6 +1,7 @@
 //! Decides which site of a cluster with standby members is active after a recovery or a switchover.
 
 use super::histories::History;
+use super::rebuild::latest_backup;
 use crate::codec::MemberContext;
 use crate::recovery::{Action, Intent, Plan, PlanError, Site, Slot, Source, SourceId, Survey};
 
@@ -35,11 +36,16 @@ pub(super) fn switchover(survey: &Survey, history: &History, name: &str) -> Resu
     })
 }
 
-/// Returns the site that votes in the latest known configuration of the cluster that `chosen` belongs to.
+/// Returns the site that votes in the latest known configuration of the cluster that `chosen` belongs to. For a
+/// backup lineage, that is the cluster that has last continued the backup.
 pub(super) fn active_site(survey: &Survey, chosen: &Source, sources: &[Source]) -> Site {
+    // Restoring an earlier lineage must not undo a failover that has happened since.
+    let is_lineage = matches!(chosen.id, SourceId::Backup(_));
+    let newest_lineage = latest_backup(survey).filter(|newest| is_lineage && !newest.may_be_drill_of(chosen));
+    let cluster = newest_lineage.unwrap_or(chosen).data.cluster();
     let latest = sources
         .iter()
-        .filter(|source| source.data.cluster() == chosen.data.cluster() && source.data.membership.is_some())
+        .filter(|source| source.data.cluster() == cluster && source.data.membership.is_some())
         .max_by_key(|source| source.data.last())
         .and_then(|source| source.data.membership.as_ref());
     let Some((_, members)) = latest.filter(|(_, members)| !members.is_unknown()) else {

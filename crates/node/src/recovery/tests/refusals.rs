@@ -1,6 +1,7 @@
 //! Plans that would split a running cluster, or cancel an interrupted recovery.
 
 use super::*;
+use crate::codec::MemberContext;
 use crate::health::Cause;
 
 #[test]
@@ -69,6 +70,50 @@ fn member_that_has_missed_a_later_attempt_does_not_ask_for_a_second_rollback() {
     let builder = survey.reports.get_mut("a").unwrap();
     builder.data.get_mut(&Slot::Current).unwrap().ancestry.recovery = Some(attempt(2));
     assert_eq!(survey.interrupted(), None);
+}
+
+#[test]
+fn rollback_after_a_takeover_by_a_possible_drill_needs_a_lineage() {
+    let mut survey = survey("a, b, c, backup 111|, backup 12| new");
+    let drill = &mut survey.external[1];
+    drill.id = SourceId::Backup(Some(2));
+    drill.data.ancestry.ancestors.insert(OLD, entry(0, 0));
+    assert!(matches!(
+        plan(&survey, &rollback()),
+        Err(PlanError::SplitBrain(_))
+    ));
+
+    survey.requested_lineage = Some(1);
+    let plan = plan(&survey, &rollback()).unwrap();
+    assert_eq!(plan.rebuild().unwrap().source.id, SourceId::Backup(Some(1)));
+    assert_eq!(plan.losses, [Loss::OtherHistory(SourceId::Backup(Some(2)))]);
+}
+
+#[test]
+fn rollback_into_an_earlier_lineage_does_not_undo_a_failover() {
+    let mut survey = survey("a, b, c, d, e, backup 111|, backup 12| new");
+    survey.peers.get_mut("e").unwrap().site = Site::Standby;
+    let standby = (NodeId(5), MemberContext::at("e", "e:1").into_info());
+    let members = Configuration::new([NodeId(5)], [])
+        .unwrap()
+        .with_info([standby])
+        .unwrap();
+    let successor = &mut survey.external[1];
+    successor.id = SourceId::Backup(Some(2));
+    successor.data.membership = Some((NodeId(5), members));
+
+    survey.requested_lineage = Some(1);
+    let plan = plan(&survey, &rollback()).unwrap();
+    assert_eq!(plan.rebuild().unwrap().source.id, SourceId::Backup(Some(1)));
+    assert_eq!(plan.rebuild().unwrap().site, Site::Standby);
+}
+
+#[test]
+fn member_that_waits_for_a_stopped_one_needs_no_recovery() {
+    let mut survey = survey("a 11|, b 111|, c 11|, d 11|, e 11|, backup 111|");
+    assert_eq!(plan(&survey, &Intent::Repair).unwrap().resuming.len(), 5);
+    survey.reports.get_mut("b").unwrap().activity = Activity::Stopped;
+    assert_eq!(plan(&survey, &Intent::Repair), Err(PlanError::QuorumIntact));
 }
 
 fn during_rollback(reports: &str) -> Survey {
