@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from launcher import Cluster, Node, Unanswered, encode
 from operator_tools import Output, run_command
-from secure_cluster import SecureCluster, endpoint, member_line
+from secure_cluster import SecureCluster, client_of, endpoint, member_line, put_request
 
 # With this retention, an idle cluster writes a heartbeat every 10 seconds, and its lease is 20 seconds.
 SHORT_LEASE = ["--backup-retention", "100s"]
@@ -96,6 +96,43 @@ def test_drill_during_outage_does_not_replace_production_data(secure: SecureClus
     assert not has_key(secure, "drill")
     assert "tester" not in secure.retry("credentials", "list").text
     secure.wait_for_backup(put(secure, "later"))
+
+
+def test_rollback_after_a_takeover_by_a_drill_keeps_production_credentials(secure: SecureCluster, copy: SecureCluster) -> None:
+    (a,) = start_production(secure, "a")
+    revision = put(secure, "kept")
+    secure.wait_for_backup(put(secure, "mistake"))
+    lose_disks(secure)
+    start_drill(secure, copy)
+    recover(copy)
+    copy.issue("tester", "--prefix", "app/")
+    secure.wait_for_backup(put(copy, "drill"))
+    copy.kill_all()
+
+    start_waiting(secure)
+    target = ["--revision", str(revision)]
+    assert "--lineage 1" in secure.run("recover", "--data-dir", a.data, *target, "--yes", code=NEEDS_CHOICE).text
+    assert "ALL writes that the continuous backup (lineage 2)" in recover(secure, *target, "--lineage", "1").text
+    assert has_key(secure, "kept")
+    assert not has_key(secure, "mistake")
+    assert "tester" not in secure.retry("credentials", "list").text
+
+
+def test_repeated_drill_with_its_own_users_learns_of_a_revocation(secure: SecureCluster, copy: SecureCluster) -> None:
+    start_production(secure, "a")
+    leaked = secure.issue("app", "--prefix", "app/")
+    secure.wait_for_backup(put(secure, "first"))
+    start_drill(secure, copy)
+    recover(copy)
+    for user in ("tester", "another"):
+        copy.issue(user, "--prefix", "app/")
+
+    secure.retry("credentials", "revoke", "app")
+    current = secure.issue("app", directory="current")
+    secure.wait_for_backup(put(secure, "second"))
+    assert '"another", "app", "tester" will differ' in recover(copy, "--keep", "backup").text
+    copy.wait_for_rejection(client_of(copy.listed[0], leaked), "revoked")
+    copy.call(client_of(copy.listed[0], current), "kv/put", put_request("app/key"))
 
 
 @pytest.mark.parametrize("disks", ["intact", "lost"])

@@ -143,7 +143,7 @@ def test_revocation_while_the_plan_awaits_confirmation_stays_in_force(secure: Se
         assert any("Execute this plan?" in line for line in recovery.stderr)
         leak.replace_certificate()
         print("yes", file=keyboard, flush=True)
-        _, errors = recovery.communicate()
+        _, errors = recovery.communicate(timeout=300)
         assert recovery.returncode == 0, errors
     leak.assert_old_data_with_current_access()
 

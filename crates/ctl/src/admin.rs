@@ -105,6 +105,18 @@ impl Admin {
         self.ask(grant).await.map(drop)
     }
 
+    /// Takes a role from a user. The role itself is kept.
+    pub async fn revoke_role(&self, user: &str, role: &str) -> anyhow::Result<()> {
+        let request = pb::AuthUserRevokeRoleRequest {
+            name: user.to_owned(),
+            role: role.to_owned(),
+        };
+        let revoke = async |service| auth(service).user_revoke_role(request.clone()).await;
+        self.ask_ignoring(EtcdError::RoleNotGranted, revoke)
+            .await
+            .map(drop)
+    }
+
     /// Grants a role access to the keys that start with `prefix`.
     pub async fn grant_prefix(
         &self,

@@ -140,7 +140,8 @@ async fn revoke(session: &Session, user: &str, serial: Option<&str>) -> anyhow::
         session.file.display()
     );
     for record in records {
-        session.admin.delete_role(&record.to_string()).await?;
+        // The role stays until the certificate expires, so that a recovery can tell that it was revoked.
+        session.admin.revoke_role(user, &record.to_string()).await?;
         // A closed pipe must not leave the remaining certificates valid.
         output::print_if_read(&format!(
             "Revoked certificate {} of user {user:?}.\n",

@@ -59,7 +59,7 @@ pub(crate) async fn fetch(session: &Session) -> anyhow::Result<Vec<(String, Cert
     Ok(all)
 }
 
-/// Deletes obsolete records, including those of deleted users. The session must come from a cluster file (see
+/// Deletes obsolete records, including those of revoked certificates. The session must come from a cluster file (see
 /// [`EXPIRY_MARGIN_SECONDS`]). A failure is only a warning, because these records grant nothing.
 pub(crate) async fn clean_up(session: &Session, survey: &Survey) {
     let cleanup = async {

@@ -19,7 +19,8 @@ pub struct CertificateRecord {
 impl CertificateRecord {
     /// The start of every record's text form.
     pub const PREFIX: &str = "certificate:";
-    /// With a serial number, the role which shows that the certificate from `quorate init` was once registered.
+    /// The prefix of the role that records the registration of the certificate from `quorate init`. The serial number
+    /// follows it.
     #[doc(hidden)]
     pub const MARKER_PREFIX: &str = "initial-admin:";
 

@@ -1,7 +1,8 @@
 //! Decides which users and roles a restored cluster has. Performs no I/O.
 //!
 //! - Copies with a common origin are versions of one list, and the newest replaces the others. They are never merged,
-//!   because a revocation leaves no record, so a merge would undo it.
+//!   because a deleted user or permission leaves no record, so a merge would bring it back.
+//! - If their histories have diverged, a certificate that either one has revoked stays revoked.
 //! - Data from an unrelated cluster brings its users along, and the cluster also keeps its own.
 //! - Certificates from another cluster secret cannot work, so their records are dropped.
 
@@ -32,7 +33,9 @@ pub(super) struct Decision {
 pub(super) fn decide(restored: &Version, known: &[Version], admin: Option<&CertificateRecord>) -> Decision {
     let (related, unrelated): (Vec<_>, Vec<_>) =
         known.iter().partition(|other| other.is_related_to(restored));
-    let newest = related.into_iter().fold(restored, newer);
+    // A revocation proves that the restored history has its own changes, which a discarded history must not replace.
+    let may_replace = |other: &&Version| restored.later_revocations(other).is_empty();
+    let newest = related.iter().copied().filter(may_replace).fold(restored, newer);
     let is_replaced = !std::ptr::eq(newest, restored);
     let mut decision = Decision {
         list: newest.list.clone(),
@@ -41,6 +44,13 @@ pub(super) fn decide(restored: &Version, known: &[Version], admin: Option<&Certi
     };
     if !is_replaced {
         decision.unverified.extend(restored.list.users.keys().cloned());
+    }
+    for other in related {
+        let revoked = other.later_revocations(newest);
+        if !revoked.is_empty() {
+            revoke(&mut decision.list, &revoked);
+            decision.kept = Some(newest.source.clone());
+        }
     }
 
     let own = known.iter().filter(|version| version.is_own);
@@ -86,7 +96,8 @@ pub(super) fn changed_users(one: &AccessList, other: &AccessList) -> BTreeSet<Us
 
 /// Returns the users who have a certificate in `list` that `other` does not accept.
 pub(super) fn users_with_added_certificates(list: &AccessList, other: &AccessList) -> BTreeSet<UserName> {
-    let is_added = |role: &RoleName| serial_in(role.as_str()).is_some() && !other.roles.contains_key(role);
+    let accepted = valid_certificates(other);
+    let is_added = |role: &RoleName| serial_in(role.as_str()).is_some() && !accepted.contains(role);
     let holders = list
         .users
         .iter()
@@ -103,7 +114,29 @@ pub(super) fn succeeds(later: &Source, earlier: &Source) -> bool {
         .is_some_and(|log| later.data.ancestry.accounts_for(log.cluster, log.last))
 }
 
+/// True if each of two related sources may have changes that the other lacks, as after a split brain or in a drill.
+pub(super) fn have_diverged(one: &Source, other: &Source) -> bool {
+    let Some((cluster, other_cluster)) = one.data.cluster().zip(other.data.cluster()) else {
+        return false;
+    };
+    let is_same_history = cluster == other_cluster && one.data.is_disputed == other.data.is_disputed;
+    !is_same_history && !succeeds(one, other) && !succeeds(other, one)
+}
+
 impl Version {
+    /// Returns the certificates that this version has revoked since it diverged from `other`, which still accepts them.
+    ///
+    /// A revoked certificate's record is a role that no user holds. So is a record that is about to be granted, which
+    /// is why an earlier state of the same history proves no revocation.
+    fn later_revocations(&self, other: &Self) -> BTreeSet<RoleName> {
+        if !have_diverged(&self.source, &other.source) {
+            return BTreeSet::new();
+        }
+        let mut revoked = &valid_certificates(&other.list) - &valid_certificates(&self.list);
+        revoked.retain(|record| self.list.roles.contains_key(record));
+        revoked
+    }
+
     fn is_related_to(&self, other: &Self) -> bool {
         let own = &self.source.data;
         let theirs = &other.source.data;
@@ -194,9 +227,24 @@ fn merge(list: &mut AccessList, own: AccessList) {
     list.status.revision = AuthRevision(highest.0.saturating_add(1));
 }
 
-fn revoked_admins(list: &AccessList) -> BTreeSet<String> {
+/// Returns the records that a user holds.
+fn valid_certificates(list: &AccessList) -> BTreeSet<RoleName> {
     let held = list.users.values().flat_map(|user| &user.roles);
-    let valid = BTreeSet::from_iter(held.filter_map(|role| serial_in(role.as_str())));
+    held.filter(|role| serial_in(role.as_str()).is_some())
+        .cloned()
+        .collect()
+}
+
+fn revoke(list: &mut AccessList, records: &BTreeSet<RoleName>) {
+    for user in list.users.values_mut() {
+        user.roles.retain(|role| !records.contains(role));
+    }
+    list.status.revision = AuthRevision(list.status.revision.0.saturating_add(1));
+}
+
+fn revoked_admins(list: &AccessList) -> BTreeSet<String> {
+    let records = valid_certificates(list);
+    let valid = BTreeSet::from_iter(records.iter().filter_map(|role| serial_in(role.as_str())));
     initial_admins(list)
         .into_iter()
         .filter(|serial| !valid.contains(*serial))

@@ -11,7 +11,9 @@ use super::sources::Sources;
 use super::{Options, show};
 use crate::local_member::LocalMember;
 use bytes::Bytes;
-use decision::{Decision, Version, changed_users, decide, succeeds, users_with_added_certificates};
+use decision::{
+    Decision, Version, changed_users, decide, have_diverged, succeeds, users_with_added_certificates,
+};
 use quorate::archive::ArchiveConfig;
 use quorate::recovery::{
     Activity, Condition, Intent, Loss, Plan, Slot, Source, SourceId, Survey, Unreachable,
@@ -55,7 +57,7 @@ impl Access {
         member: &LocalMember,
         options: &Options,
     ) -> Option<Self> {
-        let chosen = chosen_source(plan, survey, options.lineage)?;
+        let chosen = chosen_source(plan, survey)?;
         let keeps_current =
             !options.restore_credentials && plan.rebuild().is_some() && !has_old_builder(&chosen, survey);
         let file = member
@@ -176,6 +178,13 @@ impl Access {
         for version in self.known.iter().filter(|version| version.is_own) {
             notes.extend(differences(list, version));
         }
+        let has_diverged = |version: &Version| have_diverged(&version.source, &self.chosen);
+        if let Some(restored) = self.restored.get()
+            && self.keeps_current
+            && self.known.iter().any(has_diverged)
+        {
+            notes.extend(changed_access(list, restored, &self.chosen));
+        }
 
         let mut unverified = decision.unverified.clone();
         let unread = self.unread.iter().map(|(source, reason)| (&source.id, reason));
@@ -244,15 +253,8 @@ impl Access {
 /// Describes how the new cluster's `list` differs from that of another source.
 fn differences(list: &AccessList, other: &Version) -> Vec<String> {
     let source = show::label(&other.source.id);
-    let mut notes = Vec::new();
-    let changed = changed_users(&other.list, list);
-    if !changed.is_empty() {
-        notes.push(format!(
-            "The access of {} will differ from that in {source}.",
-            users(&changed)
-        ));
-    }
-    // A revocation leaves no record, so it looks like a certificate that only the other history has issued.
+    let mut notes = Vec::from_iter(changed_access(list, &other.list, &other.source));
+    // Release 0.2.2 deletes a revoked certificate's record, which then looks as if only the other history had issued it.
     let holders = users_with_added_certificates(list, &other.list);
     if !holders.is_empty() {
         notes.push(format!(
@@ -264,16 +266,19 @@ fn differences(list: &AccessList, other: &Version) -> Vec<String> {
     notes
 }
 
-fn chosen_source(plan: &Plan, survey: &Survey, lineage: Option<u64>) -> Option<Source> {
-    // The plan of a point-in-time recovery names the newest lineage, whichever one is restored.
-    if lineage.is_some()
-        && let Some(source) = survey
-            .external
-            .iter()
-            .find(|source| source.id == SourceId::Backup(lineage))
-    {
-        return Some(source.clone());
-    }
+/// Names the users whose access in `list` differs from that in `other`, which is the list of `source`.
+fn changed_access(list: &AccessList, other: &AccessList, source: &Source) -> Option<String> {
+    let changed = changed_users(other, list);
+    (!changed.is_empty()).then(|| {
+        format!(
+            "The access of {} will differ from that in {}.",
+            users(&changed),
+            show::label(&source.id)
+        )
+    })
+}
+
+fn chosen_source(plan: &Plan, survey: &Survey) -> Option<Source> {
     let chosen = match (plan.rebuild(), &plan.intent) {
         (Some(rebuild), _) => rebuild.source.clone(),
         (None, Intent::Keep(id)) => survey.sources().into_iter().find(|source| source.id == *id)?,
@@ -301,7 +306,7 @@ fn candidates(chosen: &Source, plan: &Plan, survey: &Survey) -> Vec<Source> {
         may_be_newer
             && source.data.is_restorable()
             && !is_given_up(source, survey)
-            && !is_rejected_drill(source, chosen)
+            && !source.may_be_drill_of(chosen)
     });
     sources.sort_by_key(|source| {
         (
@@ -332,17 +337,6 @@ fn has_old_builder(chosen: &Source, survey: &Survey) -> bool {
         .reports
         .get(name)
         .is_some_and(|report| report.version == "0.2.2")
-}
-
-/// True for a lineage that may be a drill, if the operator has chosen the original. The catalog marks such a lineage as
-/// accounting for none of the original's entries.
-fn is_rejected_drill(source: &Source, chosen: &Source) -> bool {
-    let ancestors = &source.data.ancestry.ancestors;
-    let accounted = chosen
-        .data
-        .cluster()
-        .and_then(|original| ancestors.get(&original));
-    matches!(source.id, SourceId::Backup(Some(_))) && accounted.is_some_and(|last| last.index.0 == 0)
 }
 
 /// True for a superseded lineage, and for data that a member has set aside and has since replaced.

@@ -61,6 +61,33 @@ fn repeated_drill_learns_of_a_revocation_in_production() {
     assert_eq!(certificates(&file(1, "a", 6, &["a"]), &[drill]), ["a"]);
 }
 
+#[test]
+fn revocation_survives_more_changes_in_a_diverged_history() {
+    let origin = member(1, "a", 5, &["a", "b"]);
+    let revoking = with_revoked("b", member(1, "a", 8, &["a", "b", "c"]));
+    let busier = restored_from(&origin, member(2, "a", 20, &["a", "b", "d"]));
+    assert_eq!(certificates(&revoking, std::slice::from_ref(&busier)), ["a", "c"]);
+    assert_eq!(certificates(&busier, &[revoking]), ["a", "d"]);
+}
+
+#[test]
+fn revocations_of_both_diverged_histories_stay_in_force() {
+    let origin = member(1, "a", 5, &["a", "b", "c"]);
+    let one = with_revoked("b", member(1, "a", 6, &["a", "b", "c"]));
+    let other = with_revoked("c", restored_from(&origin, member(2, "a", 9, &["a", "b", "c"])));
+    assert_eq!(certificates(&one, std::slice::from_ref(&other)), ["a"]);
+    assert_eq!(certificates(&other, &[one]), ["a"]);
+}
+
+#[test]
+fn restore_point_in_the_middle_of_a_registration_revokes_nothing() {
+    let restored = with_revoked("b", file(1, "a", 5, &["a", "b"]));
+    let later = member(1, "a", 6, &["a", "b"]);
+    let successor = restored_from(&later, member(2, "a", 6, &["a", "b"]));
+    assert_eq!(certificates(&restored, &[later]), ["a", "b"]);
+    assert_eq!(certificates(&restored, &[successor]), ["a", "b"]);
+}
+
 /// Returns the serial numbers of root's certificates in the new cluster.
 fn certificates(restored: &Version, known: &[Version]) -> Vec<String> {
     let list = decide(restored, known, None).list;
@@ -69,6 +96,13 @@ fn certificates(restored: &Version, known: &[Version]) -> Vec<String> {
     roles
         .map(|role| role.as_str().parse::<CertificateRecord>().unwrap().serial)
         .collect()
+}
+
+fn with_revoked(serial: &str, mut version: Version) -> Version {
+    let root = version.list.users.get_mut(&UserName::root()).unwrap();
+    let record = RoleName::parse(format!("certificate:{serial}:1:1")).unwrap();
+    assert!(root.roles.remove(&record));
+    version
 }
 
 fn restored_from(origin: &Version, mut version: Version) -> Version {
