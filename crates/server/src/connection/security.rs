@@ -393,17 +393,29 @@ impl ClientTlsAcceptor {
 /// The common name in the certificate with which the client's connection was opened. Requests carry it as an
 /// extension if clients must present certificates and this one has exactly one common name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClientName(Arc<str>);
+pub struct ClientName {
+    name: Arc<str>,
+    is_operator: bool,
+}
 
 impl ClientName {
     /// The name of the client at the other end of `stream`.
     pub(crate) fn of(stream: &Stream) -> Option<ClientName> {
-        Some(ClientName(stream.peer_certificate()?.common_name()?.into()))
+        let certificate = stream.peer_certificate()?;
+        Some(ClientName {
+            name: certificate.common_name()?.into(),
+            is_operator: certificate.is_operator(),
+        })
+    }
+
+    /// True for the certificate that a command issues itself from the cluster file.
+    pub(crate) fn is_operator(&self) -> bool {
+        self.is_operator
     }
 
     /// The common name.
     pub fn as_str(&self) -> &str {
-        &self.0
+        &self.name
     }
 }
 

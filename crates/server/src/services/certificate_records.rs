@@ -9,6 +9,7 @@ use quorate_tls::CertificateRecord;
 use tonic::{Request, Status};
 
 use crate::auth::{bootstrap, own_time};
+use crate::connection::security::ClientName;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 
@@ -17,6 +18,9 @@ use crate::node::{Node, answer};
 pub(super) enum Records {
     /// They are neither listed nor changed.
     Hidden,
+    /// They are listed but not changed. Release 0.2.2 cannot be told from other clients of its gRPC library. If it saw
+    /// no records, its `revoke` would report success and leave the certificates valid.
+    ReadOnly,
     /// They are ordinary roles, because the client manages certificates or the member has no cluster secret.
     Exposed,
 }
@@ -25,11 +29,16 @@ impl Records {
     pub(super) fn for_request<T>(node: &Node, request: &Request<T>) -> Self {
         let agent = request.metadata().get("user-agent");
         let agent = agent.and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let manages_certificates = MANAGING_AGENTS.iter().any(|prefix| agent.starts_with(prefix));
-        if manages_certificates || node.shared().authentication.is_none() {
+        if agent.starts_with(ADMIN_AGENT) || node.shared().authentication.is_none() {
+            return Self::Exposed;
+        }
+        if !agent.starts_with(AGENT_OF_0_2_2) {
+            return Self::Hidden;
+        }
+        if request.extensions().get().is_some_and(ClientName::is_operator) {
             Self::Exposed
         } else {
-            Self::Hidden
+            Self::ReadOnly
         }
     }
 
@@ -37,7 +46,7 @@ impl Records {
     pub(super) fn visible(self, roles: &[RoleName]) -> Vec<String> {
         let visible = roles
             .iter()
-            .filter(|role| self == Self::Exposed || !is_record(role));
+            .filter(|role| self != Self::Hidden || !is_record(role));
         visible.map(ToString::to_string).collect()
     }
 
@@ -77,7 +86,7 @@ fn protect_role(role: &RoleName) -> Result<(), Status> {
     }
     Err(Status::failed_precondition(format!(
         "quorate: the role name {:?} is reserved for the record of a client certificate; use `quorate \
-         credentials issue` or `quorate credentials revoke` instead",
+         credentials issue` or `quorate credentials revoke` instead (release 0.2.2 also needs --cluster-file)",
         role.as_str()
     )))
 }
@@ -112,6 +121,6 @@ fn certificate(role: &RoleName) -> Option<CertificateRecord> {
     role.as_str().parse().ok()
 }
 
-/// The user agents of `quorate credentials`, `quorate secret` and the replicator. Release 0.2.2 sends only that of its
-/// gRPC library. If it saw no records, its `revoke` would report success and leave the certificates valid.
-const MANAGING_AGENTS: [&str; 2] = ["quorate-admin ", "tonic/0.14."];
+/// The user agent of `quorate credentials`, `quorate secret` and the replicator.
+const ADMIN_AGENT: &str = "quorate-admin ";
+const AGENT_OF_0_2_2: &str = "tonic/0.14.";

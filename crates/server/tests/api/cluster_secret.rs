@@ -146,6 +146,21 @@ async fn certificate_authenticates_gateway_requests_except_from_browsers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn tonic_client_without_the_cluster_secret_cannot_delete_a_record() {
+    let fixture = Fixture::new();
+    let mut cluster = fixture.start(1).await;
+    let (admin, record) = fixture.issue("root");
+    let mut options = StartOptions::default();
+    options.admin_certificate = Some(record.clone());
+    cluster.restart_with(0, options).await;
+
+    let mut root = fixture.client(&cluster, 0, &admin);
+    let deleted = delete_role(&mut root, record).await;
+    check_says(deleted.unwrap_err(), &["quorate credentials revoke"]);
+    root.put("a", "1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn bootstrap_cannot_be_undone_or_repeated() {
     let fixture = Fixture::new();
     let mut cluster = fixture.start(1).await;
