@@ -170,7 +170,17 @@ struct KeyFile<'a> {
 }
 
 fn read(path: &Path) -> Result<KeyFile<'_>, AuthTokenError> {
-    let bytes = std::fs::read(path).map_err(|error| unusable(path, error))?;
+    let bytes = std::fs::read(path).map_err(|error| {
+        // An HMAC secret can be any text, so only the file system shows that the value is a path.
+        let exists = |part: &Path| part.file_name().is_some() && part.exists();
+        if path.ancestors().any(exists) {
+            return unusable(path, error);
+        }
+        AuthTokenError::Key {
+            path: "pub-key or priv-key".to_owned(),
+            problem: format!("{error}; {NOT_SHOWN}"),
+        }
+    })?;
     Ok(KeyFile { path, bytes })
 }
 
@@ -214,6 +224,7 @@ impl KeyFile<'_> {
 }
 
 const MIN_SECRET: usize = 32;
+const NOT_SHOWN: &str = "the value must be the path of a file, and is not shown because it may be a secret";
 
 #[cfg(test)]
 mod tests {

@@ -234,6 +234,7 @@ fn secrets_in_the_place_of_something_else_are_not_repeated() {
         "jwt,",
         "jwt,sign-method=",
         "jwt,sign-method=HS256,priv-key=a,",
+        "jwt,sign-method=HS256,priv-key=",
     ]
     .map(|before| format!("{before}{PASSWORD}"));
     let jwt = format!("jwt,sign-method=ES256,priv-key={key}");
