@@ -6,12 +6,13 @@ from pathlib import Path
 import pytest
 from fake_clock import DAY, HOUR, LIBFAKETIME, FakeClock
 from launcher import CLIENT_PORT, Node
-from operator_tools import create_authority, run_command
+from operator_tools import create_authority, create_certificate, issue_certificate, run_command
 from secure_cluster import (
     SecureCluster,
     assert_certificate_rejected,
     client_of,
     put_request,
+    unverified_connection,
 )
 from secure_procedures import configure_own_authority, rotate
 from status_checks import wait_for_problem, wait_until_healthy
@@ -110,6 +111,31 @@ def test_client_of_a_replaced_authority_is_a_problem(secure: SecureCluster) -> N
     assert '"root" is no longer trusted' in wait_for_problem(secure, a, LOCKED_OUT)["details"][0]
     shutil.copy(secure.home / "ca.pem", trusted)
     wait_until_healthy(secure, a)
+
+
+def test_client_of_an_expired_intermediate_authority_is_a_problem(secure: SecureCluster, clock: FakeClock) -> None:
+    (a,) = secure.enlist("a")
+    configure_own_authority(secure)
+    intermediate = secure.home / "intermediate"
+    issuer = ["-CA", f"{secure.home}/ca.pem", "-CAkey", f"{secure.home}/ca.key"]
+    create_certificate(intermediate, "-subj", "/CN=intermediate", *issuer, "-days", "1", "-addext", "keyUsage=keyCertSign")
+    app = shutil.copytree(secure.admin, secure.home / "app")
+    issue_certificate(app / "client", intermediate, subject="/CN=app")
+    (app / "client.key").rename(app / "client-key.pem")
+    with (app / "client.pem").open("a") as chain:
+        chain.write(intermediate.with_suffix(".pem").read_text())
+
+    a.wrapper = clock.wrapper
+    secure.connect_as(secure.admin)
+    secure.start(a)
+    secure.write(a)
+    # An open connection keeps the client in use while the clock jumps.
+    with unverified_connection(a, CLIENT_PORT, app) as connection:
+        connection.sendall(b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n")
+        assert connection.recv(12) == b"HTTP/1.1 200"
+        clock.set(DAY + HOUR)
+        assert_certificate_rejected(secure, a, CLIENT_PORT, app)
+        assert '"app" is no longer trusted' in wait_for_problem(secure, a, LOCKED_OUT)["details"][0]
 
 
 def test_long_expired_certificate_of_an_own_authority_is_unknown(secure: SecureCluster, clock: FakeClock) -> None:

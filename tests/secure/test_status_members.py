@@ -2,11 +2,12 @@
 
 import os
 import secrets
+import shutil
 import subprocess
 
 import pytest
 from operator_tools import create_certificate, issue_certificate
-from secure_cluster import SecureCluster, member_line
+from secure_cluster import SecureCluster, file_of, member_line
 from secure_procedures import configure_own_authority
 from status_checks import (
     DEGRADED,
@@ -107,6 +108,35 @@ def test_unwritable_data_directory_is_a_problem(secure: SecureCluster) -> None:
     wait_until_healthy(secure, a)
 
 
+def test_deleted_log_directory_is_a_problem(secure: SecureCluster) -> None:
+    (a,) = secure.enlist("a")
+    configure_own_authority(secure)
+    logs = a.folder / "logs"
+    logs.mkdir()
+    a.flags.append(f"--log-outputs=stderr,{logs}/member.log")
+    secure.start(a)
+    wait_until_healthy(secure, a)
+    shutil.rmtree(logs)
+    assert "--log-outputs" in wait_for_problem(secure, a, "cannot_restart")["text"]
+    logs.mkdir()
+    wait_until_healthy(secure, a)
+
+
+def test_mistake_in_the_environment_file_of_the_service_is_a_problem(secure: SecureCluster, mount_namespace: list[str]) -> None:
+    (a,) = secure.bootstrap("a")
+    defaults = secure.home / "defaults"
+    defaults.mkdir()
+    wrapper = [*mount_namespace, "sh", "-c", 'mount --bind "$0" /etc/default && exec "$@"', str(defaults)]
+    settings = f"QUORATE_NAME=a\nQUORATE_DATA_DIR={a.data}\nQUORATE_CLUSTER_FILE={file_of(a)}\n"
+    (defaults / "quorate").write_text(settings)
+    wait_for_status(secure, HEALTHY, "--data-dir", a.data, wrapper=wrapper)
+
+    (defaults / "quorate").write_text(settings + "ETCD_SNAPSHOT_COUNT=ten\n")
+    (problem,) = wait_for_status(secure, DEGRADED, "--data-dir", a.data, wrapper=wrapper)["problems"]
+    assert problem["cause"] == "cannot_restart"
+    assert "/etc/default/quorate" in problem["text"]
+
+
 def test_inode_exhaustion_is_a_problem(secure: SecureCluster, mount_namespace: list[str]) -> None:
     (a,) = secure.prepare("a")
     mount = 'mount -t tmpfs -o size=1g,nr_inodes=200,mode=700 quorate "$0" && exec "$@"'
@@ -159,3 +189,21 @@ def test_renewed_server_certificate_that_clients_reject_is_a_problem(secure: Sec
     wait_until_healthy(secure, a)
     create_certificate(stem, "-subj", "/CN=a", "-addext", "extendedKeyUsage=clientAuth")
     assert "server authentication" in wait_for_problem(secure, a, "certificate_invalid")["text"]
+
+
+def test_member_that_waits_for_a_stopped_one_needs_no_recovery(secure: SecureCluster) -> None:
+    a, b, _ = secure.prepare("abc", "witness", backup=True)
+    secure.start_all()
+    wait_until_healthy(secure, a)
+    a.kill()
+    secure.wait_for_backup(secure.write(b))
+    b.kill()
+    secure.start(a)
+    secure.wait("the member to wait", lambda: "continuous backup has writes" in a.log())
+
+    problems = wait_for_status(secure, UNAVAILABLE, "--data-dir", b.data)["problems"]
+    assert "needs no recovery" in problems[0]["text"]
+    assert not problems[0]["commands"]
+    assert any(problem["member"] == "b" for problem in problems)
+    secure.start(b)
+    wait_until_healthy(secure, a)

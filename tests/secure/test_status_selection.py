@@ -33,8 +33,26 @@ def test_variables_override_a_member_in_the_working_directory(secure: SecureClus
     own = wait_for_status(secure, HEALTHY, wrapper=["env", f"ETCDCTL_ENDPOINTS={stray.client_url}"])["cluster"]
     assert 'member "stray"' in own["examined_from"]
     assert own["id"] != cluster["id"]
-    redirected = secure.run("status", "--credentials", "admin", code=1, wrapper=["env", f"ETCDCTL_ENDPOINTS={stray.client_url}"])
+
+
+@pytest.mark.parametrize("command", ["status", "ctl del --prefix app/", "member list", "snapshot save copy.db", "credentials list"])
+def test_plaintext_endpoints_in_a_variable_do_not_redirect_credentials(secure: SecureCluster, command: str) -> None:
+    secure.prepare("a")
+    stray = secure.add("stray")
+    secure.launch(stray, ["--initial-advertise-peer-urls", stray.peer_url, f"--initial-cluster=stray={stray.peer_url}"])
+    redirected = secure.run(*command.split(), "--credentials", "admin", code=2, wrapper=["env", f"ETCDCTL_ENDPOINTS={stray.client_url}"])
     assert "may belong to another cluster" in redirected.text
+
+
+def test_cluster_file_variable_selects_a_cluster_that_has_no_local_member(secure: SecureCluster) -> None:
+    (a,) = secure.bootstrap("a")
+    stray = secure.add("stray")
+    secure.launch(stray, ["--initial-advertise-peer-urls", stray.peer_url, f"--initial-cluster=stray={stray.peer_url}"])
+    (secure.home / "default.quorate").symlink_to(stray.data)
+    wait_for_status(secure, HEALTHY, "--data-dir", stray.data)
+
+    cluster = wait_for_status(secure, HEALTHY, wrapper=["env", "QUORATE_CLUSTER_FILE=cluster.conf"])["cluster"]
+    assert (cluster["selected_by"], cluster["examined_from"]) == ("QUORATE_CLUSTER_FILE", endpoint(a))
 
 
 def test_stopped_member_of_the_named_cluster_is_still_examined(secure: SecureCluster) -> None:

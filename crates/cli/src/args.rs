@@ -224,6 +224,7 @@ fn read(words: &[OsString], lookup: impl Fn(&str) -> Option<OsString>) -> Result
     });
     if let Ok((_, matches)) = &read {
         secrets::check(&command, matches).map_err(ParseError::Said)?;
+        crate::selection::check_credentials_flag(matches).map_err(ParseError::Said)?;
     }
     match read {
         Ok((Command::Start(mut options), matches)) => {

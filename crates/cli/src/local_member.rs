@@ -55,6 +55,9 @@ pub(crate) struct LocalMember {
     pub(crate) members_file: Option<PathBuf>,
     /// The settings that contain no secrets.
     pub(crate) settings: Settings,
+    /// The error with which the packaged service would fail to start this member. The member cannot report that
+    /// itself, because only root may read the service's environment file.
+    pub(crate) service_error: Option<String>,
 }
 
 impl Flags {
@@ -122,6 +125,12 @@ impl Flags {
         let Some(data_dir) = data_dir else { return Ok(None) };
         let data_dir = std::path::absolute(data_dir).context("invalid data directory")?;
         let is_service = service_dir.is_some_and(|directory| directory == data_dir);
+        let service_error = match (&service, &of_service) {
+            (Some(service), Some(Err(error))) if service.data_dir() == data_dir => {
+                Some(crate::describe(error))
+            }
+            _ => None,
+        };
 
         if let Some(service) = service.filter(|_| is_service) {
             service.adopt_object_store_variables()?;
@@ -146,7 +155,10 @@ impl Flags {
             (None, _, _) => return Err(UnknownSettings(data_dir).into()),
         };
 
-        LocalMember::new(options, data_dir).map(Some)
+        Ok(Some(LocalMember {
+            service_error,
+            ..LocalMember::new(options, data_dir)?
+        }))
     }
 
     /// Returns the `quorate recover` command for the same member, with `flags`.

@@ -15,6 +15,8 @@ use anyhow::{Context, anyhow};
 use clap::ValueEnum;
 use queue::Queue;
 use rotation::Rotating;
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::io::Errno;
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::env;
 use std::fs::{File, OpenOptions};
@@ -78,6 +80,19 @@ impl FromStr for Output {
             "stdout" => Ok(Output::Stdout),
             path => Ok(Output::File(path.into())),
         }
+    }
+}
+
+impl Output {
+    /// Checks that the output could be opened, without creating a file.
+    pub(crate) fn check_access(&self) -> anyhow::Result<()> {
+        let Output::File(path) = self else { return Ok(()) };
+        let writable = |path: &Path| accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS);
+        let checked = match writable(path) {
+            Err(Errno::NOENT) => writable(&path.with_file_name(".")),
+            checked => checked,
+        };
+        checked.with_context(|| cannot_open(path))
     }
 }
 
@@ -165,8 +180,7 @@ impl Outputs {
             opened.push(match output {
                 Output::Stderr => Opened::stream(&io::stderr())?,
                 Output::Stdout => Opened::stream(&io::stdout())?,
-                Output::File(path) => Opened::file(path, rotation)
-                    .with_context(|| format!("--log-outputs: cannot open {}", path.display()))?,
+                Output::File(path) => Opened::file(path, rotation).with_context(|| cannot_open(path))?,
             });
         }
         Ok(Outputs(opened))
@@ -198,6 +212,10 @@ impl Opened {
             None => open_for_append(path).map(Opened::File),
         }
     }
+}
+
+fn cannot_open(path: &Path) -> String {
+    format!("--log-outputs: cannot open {}", path.display())
 }
 
 /// Opens a log file. One that root creates goes to the owner of its directory, who must open it at the next start.

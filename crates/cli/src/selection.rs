@@ -9,6 +9,8 @@
 
 use crate::local_member::LocalMember;
 use crate::privileges::write_as_operator;
+use clap::ArgMatches;
+use clap::parser::ValueSource;
 use quorate_ctl::cluster_file::{ClusterFile, client_port};
 use quorate_ctl::credentials::{self, Credentials};
 use quorate_ctl::endpoint::without_user;
@@ -18,6 +20,7 @@ use quorate_tls::{ClusterSecret, SecretId};
 use std::collections::BTreeSet;
 use std::env;
 use std::ffi::OsString;
+use std::iter::successors;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -180,6 +183,33 @@ impl Candidate {
     }
 }
 
+/// Fails if `ETCDCTL_ENDPOINTS` would redirect a command with `--credentials` to plaintext endpoints. Only TLS proves
+/// that an endpoint belongs to the cluster that has issued the credentials.
+pub(crate) fn check_credentials_flag(matches: &ArgMatches) -> Result<(), String> {
+    let is_given = |id: &str| {
+        let mut commands = successors(Some(matches), |matches| Some(matches.subcommand()?.1));
+        commands.any(|matches| {
+            let mut values = matches.try_get_raw(id).ok().flatten().into_iter().flatten();
+            values.any(|value| !value.is_empty())
+                && matches.value_source(id) == Some(ValueSource::CommandLine)
+        })
+    };
+    let is_plaintext =
+        named_endpoints().is_some_and(|urls| urls.iter().any(|url| url.starts_with("http://")));
+    if is_plaintext && is_given("credentials") && !is_given("endpoints") {
+        return Err(format!(
+            "{ENDPOINTS} replaces the endpoints in --credentials with plaintext ones, which may belong to another \
+             cluster; unset it"
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the file in `QUORATE_CLUSTER_FILE`.
+pub(crate) fn named_cluster_file() -> Option<PathBuf> {
+    value_of(CLUSTER_FILE).map(PathBuf::from)
+}
+
 /// Returns the endpoints in `ETCDCTL_ENDPOINTS`, which replace those of a credentials file.
 pub(crate) fn named_endpoints() -> Option<Vec<String>> {
     value_of(ENDPOINTS).map(|list| list::urls(&[list.to_string_lossy().into_owned()]))
@@ -238,7 +268,7 @@ fn normalize(host: &str) -> String {
 }
 
 pub(crate) const ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
-const CLUSTER_FILE: &str = "QUORATE_CLUSTER_FILE";
+pub(crate) const CLUSTER_FILE: &str = "QUORATE_CLUSTER_FILE";
 const LOCALHOST: &str = "localhost";
 
 #[cfg(test)]

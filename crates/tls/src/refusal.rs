@@ -59,12 +59,15 @@ impl Acceptor {
         POSTPONED.scope(RefCell::new(None), handshake).await
     }
 
-    /// As [`Self::recheck`], at the end or else the start of the client certificate's validity period.
+    /// As [`Self::recheck`], but ignores the dates of the client's own certificate. If that has expired or is not valid
+    /// yet, the chain is checked at the end or else the start of its validity period.
     ///
     /// # Errors
-    /// If the certificates would be refused at both times.
+    /// If the certificates are refused for another reason, such as an expired intermediate CA.
     pub fn recheck_apart_from_dates(&self, shown: &ShownChain) -> Result<(), HandshakeError> {
-        let Some(validity) = shown.certificate().validity() else {
+        let shown_at = shown.at.as_secs().cast_signed();
+        let validity = shown.certificate().validity();
+        let Some(validity) = validity.filter(|validity| !validity.contains(&shown_at)) else {
             return self.recheck(shown);
         };
         let check_at = |time: i64| {

@@ -60,6 +60,7 @@ impl Options {
             members_file: self.cluster.members_file.clone(),
             settings: self.settings.clone(),
             config: self.into_config()?,
+            service_error: None,
         })
     }
 }

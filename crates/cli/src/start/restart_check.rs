@@ -4,6 +4,7 @@
 
 use super::Options;
 use super::cluster_file::member_list;
+use crate::logging;
 use anyhow::Context;
 use quorate_server::{Server, ServerConfig, ServerProcess, Url};
 use std::convert::Infallible;
@@ -18,22 +19,34 @@ use tracing::dispatcher::{self, Dispatch};
 /// The reason why the member could not restart, if there is one.
 type Problem = Option<String>;
 
-/// Returns the files to watch.
-pub(super) fn files(options: &Options) -> Vec<PathBuf> {
+/// The files that a start needs, apart from those that the server watches itself.
+pub(super) struct Files {
+    /// The files with settings. If there is none, the settings cannot change.
+    settings: Vec<PathBuf>,
+    logs: Vec<logging::Output>,
+}
+
+pub(super) fn files(options: &Options) -> Files {
     // The member list is the cluster file, if there is one.
-    let files = [
+    let settings = [
         &options.member.config_file,
         &options.cluster.members_file,
         &options.backup.backup_key_file,
     ];
-    files.into_iter().flatten().cloned().collect()
+    let mut settings = Vec::from_iter(settings.into_iter().flatten().cloned());
+    // A pipe can be read only once.
+    if !settings.iter().all(|file| file.is_file()) {
+        settings.clear();
+    }
+    let mut logs = options.log.log_outputs.clone();
+    logs.retain(|output| matches!(output, logging::Output::File(_)));
+    Files { settings, logs }
 }
 
 /// Watches the files until the process exits. A disk that hangs blocks only this thread.
-pub(super) fn spawn(files: Vec<PathBuf>, running: ServerConfig) -> anyhow::Result<watch::Receiver<Problem>> {
+pub(super) fn spawn(files: Files, running: ServerConfig) -> anyhow::Result<watch::Receiver<Problem>> {
     let (sender, receiver) = watch::channel(None);
-    // A pipe can be read only once.
-    if files.is_empty() || !files.iter().all(|file| file.is_file()) {
+    if files.settings.is_empty() && files.logs.is_empty() {
         return Ok(receiver);
     }
     let thread = thread::Builder::new().name("restart-check".to_owned());
@@ -52,8 +65,8 @@ pub(super) async fn report(mut problems: watch::Receiver<Problem>, server: &Serv
     std::future::pending().await
 }
 
-fn follow(files: &[PathBuf], running: &ServerConfig, reported: &watch::Sender<Problem>) {
-    let versions = || Vec::from_iter(files.iter().map(|file| version(file)));
+fn follow(files: &Files, running: &ServerConfig, reported: &watch::Sender<Problem>) {
+    let versions = || Vec::from_iter(files.settings.iter().map(|file| version(file)));
     let mut checked = None;
     let mut checked_at = Instant::now();
     loop {
@@ -63,7 +76,7 @@ fn follow(files: &[PathBuf], running: &ServerConfig, reported: &watch::Sender<Pr
             continue;
         }
         // The real start has already logged the notes about the settings.
-        let outcome = dispatcher::with_default(&Dispatch::none(), || rehearse(running));
+        let outcome = dispatcher::with_default(&Dispatch::none(), || rehearse(files, running));
         // A file that is being copied is briefly incomplete.
         if versions() != current {
             continue;
@@ -86,8 +99,12 @@ fn follow(files: &[PathBuf], running: &ServerConfig, reported: &watch::Sender<Pr
     }
 }
 
-fn rehearse(running: &ServerConfig) -> anyhow::Result<()> {
+fn rehearse(files: &Files, running: &ServerConfig) -> anyhow::Result<()> {
+    if files.settings.is_empty() {
+        return check_logs(&files.logs);
+    }
     let options = crate::args::restart_options()?;
+    check_logs(&options.log.log_outputs)?;
     let members_file = options.cluster.members_file.clone();
     let checked = options.check()?;
     // The server watches the TLS files that it is using.
@@ -100,6 +117,10 @@ fn rehearse(running: &ServerConfig) -> anyhow::Result<()> {
         None => ServerProcess::new(checked.config, checked.options, members_file)?,
     };
     Ok(process.check()?)
+}
+
+fn check_logs(outputs: &[logging::Output]) -> anyhow::Result<()> {
+    outputs.iter().try_for_each(logging::Output::check_access)
 }
 
 /// Checks that the machine has the addresses on which the member is not listening yet.
@@ -128,5 +149,5 @@ fn version(file: &Path) -> Option<(u64, i64, i64)> {
 }
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A start also depends on things that are not watched, such as the marker and the machine's addresses.
+/// A start also depends on things that are not watched, such as the marker, the log files and the machine's addresses.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use quorate::archive::ArchiveConfig;
 use quorate::recovery::{self, Activity, MemberReport, Source, Survey};
+use quorate_ctl::ClusterFlags;
 use quorate_ctl::diagnosis::{self, Answer};
 use quorate_wal::{Disk, OsDisk};
 use serde::Deserialize;
@@ -95,10 +96,6 @@ async fn through_found_member(
     deadline: Instant,
 ) -> anyhow::Result<Evidence> {
     if let Err(other) = check_selected(&member, options, deadline).await? {
-        ensure!(
-            selection::client_variable().is_some(),
-            "{other}; select a cluster with --credentials or --data-dir"
-        );
         let remote = through_client_port(options, deadline).await;
         let mut evidence = remote.with_context(|| format!("{other}, so the client port was used"))?;
         evidence
@@ -321,8 +318,7 @@ fn unparsable(source: &str) -> String {
 }
 
 async fn through_client_port(options: &Options, deadline: Instant) -> anyhow::Result<Evidence> {
-    let selected_by = client_selector(options)?;
-    let flags = options.cluster.clone();
+    let (flags, selected_by) = client_flags(options, deadline).await?;
     let remaining = deadline.saturating_duration_since(Instant::now());
     let runtime = Handle::current();
     // The search for a local member may have switched to its user, who cannot read the operator's credentials.
@@ -369,23 +365,20 @@ async fn through_client_port(options: &Options, deadline: Instant) -> anyhow::Re
     Ok(evidence)
 }
 
-/// Returns the flag or variable that has supplied the endpoints.
-fn client_selector(options: &Options) -> anyhow::Result<&'static str> {
-    if options.client_flag == Some("--credentials")
-        && let Some(endpoints) = selection::named_endpoints()
+/// Returns the settings of the client, and the flag or variable that has supplied its endpoints.
+async fn client_flags(options: &Options, deadline: Instant) -> anyhow::Result<(ClusterFlags, &'static str)> {
+    let selected_by = match options.client_flag {
+        Some("--credentials") if selection::named_endpoints().is_some() => Some(selection::ENDPOINTS),
+        flag => flag.or_else(selection::client_variable),
+    };
+    if selected_by.is_none()
+        && let Some(file) = selection::named_cluster_file()
     {
-        // Only TLS proves that these endpoints belong to the cluster that has issued the credentials.
-        ensure!(
-            !endpoints.iter().any(|url| url.starts_with("http://")),
-            "ETCDCTL_ENDPOINTS replaces the endpoints in --credentials with plaintext ones, which may belong to \
-             another cluster; unset it, or pass --endpoints"
-        );
-        return Ok(selection::ENDPOINTS);
+        let read = move || write_as_operator(|| ClusterFlags::with_cluster_file(&file));
+        let flags = read_disk(deadline, read).await.context(selection::CLUSTER_FILE)?;
+        return Ok((flags, selection::CLUSTER_FILE));
     }
-    Ok(options
-        .client_flag
-        .or_else(selection::client_variable)
-        .unwrap_or("default"))
+    Ok((options.cluster.clone(), selected_by.unwrap_or("default")))
 }
 
 /// Describes a directory from an older release or a restore. Without its TLS settings, no peer can be asked.

@@ -36,7 +36,7 @@ Examples:
 
 On a member's machine, the command needs no credentials and works without a
 quorum. It uses the client port elsewhere, with --endpoints or --credentials,
-or if their environment variables name another cluster.
+or if their variables or QUORATE_CLUSTER_FILE name another cluster.
 
 Exit codes:
   0  the cluster is healthy

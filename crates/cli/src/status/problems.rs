@@ -67,6 +67,7 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
             problems.push(absence(evidence, member));
         }
     }
+    problems.extend(service_problem(evidence));
 
     // The survey sees more than any one member does, so its diagnosis replaces theirs.
     let diagnosis = Some(&evidence.survey)
@@ -108,6 +109,14 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
     problems.sort_by_key(|problem| !problem.is_any_of(&[Cause::SplitBrain]));
     merge_symptoms(&mut problems, members);
     problems
+}
+
+fn service_problem(evidence: &Evidence) -> Option<Problem> {
+    let local = evidence.local.as_ref()?;
+    let name = &local.config.name;
+    let error = quorate_tls::without_secrets(local.service_error.as_ref()?);
+    let text = format!("member {name:?} would fail to restart: {error}");
+    Some(Problem::new(Cause::CannotRestart, Some(name), text))
 }
 
 /// Explains the lack of data, if the local member is waiting for its first cluster.

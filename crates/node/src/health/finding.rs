@@ -156,10 +156,11 @@ causes! {
     CertificateEnding = "certificate_ending",
         "Renew the certificate and replace the certificate file. The member reloads the file without a \
          restart.";
-    /// A certificate has expired, is not valid yet, or does not fit its use.
+    /// A certificate has expired or is not valid yet, or the server certificate lacks server authentication or an
+    /// advertised host.
     CertificateInvalid = "certificate_invalid",
-        "Check the member's system clock. If the clock is correct, replace the certificate file. The \
-         member reloads the file without a restart.";
+        "Replace the certificate file. If only its dates are wrong, check the member's system clock \
+         first. The member reloads the file without a restart.";
     /// The member's system clock differs from the clocks of the other members.
     ClockSkew = "clock_skew", "Check time synchronization (NTP) on the member's host.";
     /// The stored data is approaching the member's memory, disk or quota limit.

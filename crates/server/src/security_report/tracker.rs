@@ -94,7 +94,8 @@ impl ClientTracker {
     /// it does. `issuer` is the member, if it has a cluster secret.
     ///
     /// A client is known if its certificate has been accepted before, or if only the certificate's dates are wrong.
-    /// Another CA has no allowlist, so a certificate that was left to expire long ago counts as withdrawn.
+    /// Without a cluster secret there is no allowlist, so a certificate that is first seen long after its expiry counts
+    /// as unknown.
     pub(crate) fn track_refusal(
         &self,
         chain: &ShownChain,
