@@ -240,23 +240,7 @@ fn read(words: &[OsString], lookup: impl Fn(&str) -> Option<OsString>) -> Result
             Ok(Command::Start(options))
         }
         Ok((Command::Status(mut options), matches)) => {
-            let is_given = |id| {
-                let source = matches
-                    .subcommand_matches("status")
-                    .and_then(|status| status.value_source(id));
-                source == Some(ValueSource::CommandLine)
-            };
-            let names_member = is_given("data_dir") || is_given("config_file");
-            if is_given("endpoints") {
-                options.client_flag = Some("--endpoints");
-            } else if is_given("credentials") && options.cluster.has_credentials_file() && !names_member {
-                options.client_flag = Some("--credentials");
-            }
-            if is_given("endpoints") && names_member {
-                return Err(ParseError::Said(
-                    "--endpoints cannot be combined with --data-dir or --config-file".to_owned(),
-                ));
-            }
+            complete_status(&mut options, &matches).map_err(ParseError::Said)?;
             Ok(Command::Status(options))
         }
         Ok((read, matches)) => match ctl_conflict(&command, &matches, &lookup) {
@@ -349,6 +333,22 @@ fn is_password_apart(error: &clap::Error, words: &[OsString]) -> bool {
         let has_password = three[1].as_bytes().contains(&b':');
         three[0] == "--user" && !has_password && typed.iter().any(|typed| three[2] == *typed)
     })
+}
+
+/// Records which flag on the command line selects the client port.
+fn complete_status(options: &mut crate::status::Options, matches: &ArgMatches) -> Result<(), String> {
+    let status = matches.subcommand_matches("status");
+    let is_given = |id| status.and_then(|status| status.value_source(id)) == Some(ValueSource::CommandLine);
+    let names_member = is_given("data_dir") || is_given("config_file");
+    if is_given("endpoints") && names_member {
+        return Err("--endpoints cannot be combined with --data-dir or --config-file".to_owned());
+    }
+    if is_given("endpoints") {
+        options.client_flag = Some("--endpoints");
+    } else if is_given("credentials") && options.cluster.has_credentials_file() && !names_member {
+        options.client_flag = Some("--credentials");
+    }
+    Ok(())
 }
 
 /// The message if a global flag of `quorate ctl` is also set by its variable, which etcdctl refuses.
