@@ -6,7 +6,12 @@ from pathlib import Path
 import pytest
 from fake_clock import DAY, HOUR, LIBFAKETIME, FakeClock
 from launcher import CLIENT_PORT, Node
-from operator_tools import create_authority, create_certificate, issue_certificate, run_command
+from operator_tools import (
+    create_authority,
+    create_certificate,
+    issue_certificate,
+    run_command,
+)
 from secure_cluster import (
     SecureCluster,
     assert_certificate_rejected,
