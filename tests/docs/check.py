@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
-"""Checks links and `quorate docs` references to the manual, the README's figures, and the table of format versions.
+"""Checks links and `quorate docs` references to the manual, the README's figures, the table of format versions, and the
+READMEs and version requirements of the published crates.
 
 With --update, it first copies the figures of the README's table from docs/6-reference/performance.md.
 """
 
 import argparse
+import json
 import re
 import subprocess
 import sys
@@ -16,6 +18,7 @@ README = ROOT / "README.md"
 PERFORMANCE = ROOT / "docs/6-reference/performance.md"
 FORMATS = "docs/internals/formats/README.md"
 EMBEDDED = "crates/cli/src/docs/pages.rs"
+REPOSITORY_FILES = "https://github.com/quorate/quorate/blob/main/"
 # These files contain the paths that earlier releases print.
 EXCEPT_FORMER_PATHS = (f":!{EMBEDDED}", ":!crates/cli/tests/e2e/docs.rs")
 # The sources of text that users see. The laboratory's sources.json only quotes source code.
@@ -75,14 +78,28 @@ def links_in(page: Path) -> list[str]:
 
 def broken_links(page: Path, links: list[str]) -> Iterator[str]:
     for link in links:
-        if re.match(r"[a-z]+:", link):
+        if re.match(r"[a-z]+:", link) and not link.startswith(REPOSITORY_FILES):
             continue
-        path, _, anchor = link.partition("#")
+        path, _, anchor = link.replace(REPOSITORY_FILES, f"{ROOT}/").partition("#")
         target = page.parent / path if path else page
         if not target.exists():
             yield f"{link}: there is no such file"
         elif anchor and target.suffix == ".md" and anchor not in sections(target):
             yield f"{link}: there is no such heading"
+
+
+def unpublishable_crates() -> Iterator[str]:
+    """A crate's README is shown outside the repository, and its dependencies in the workspace are released with it."""
+    command = ["cargo", "metadata", "--no-deps", "--format-version=1"]
+    packages = json.loads(subprocess.run(command, cwd=ROOT, check=True, capture_output=True).stdout)["packages"]
+    for package in (package for package in packages if package["publish"] is None):
+        readme = Path(package["manifest_path"]).parent / package["readme"]
+        for link in links_in(readme):
+            if not link.startswith("https://"):
+                yield f"{package['name']}: the link {link} in its README does not work on crates.io"
+        for dependency in package["dependencies"]:
+            if "path" in dependency and dependency["kind"] != "dev" and dependency["req"] != f"={package['version']}":
+                yield f"{package['name']}: it must require the exact version of {dependency['name']}"
 
 
 def embedded_pages() -> dict[str, Path]:
@@ -183,6 +200,7 @@ def main() -> int:
     names = [name for name in names if not (ROOT / name).is_symlink()]
     problems = {name: list(broken_links(ROOT / name, links_in(ROOT / name))) for name in names if (ROOT / name).exists()}
     problems["source files"] = list(broken_links(README, grep("-ho", PAGE_IN_SOURCE, "--", ":!*.md", *EXCEPT_FORMER_PATHS)))
+    problems["published crates"] = list(unpublishable_crates())
     problems["page lists"] = list(unlisted_pages())
     problems["`quorate docs` references"] = list(broken_commands())
     problems["user-visible text"] = list(bare_paths())
