@@ -135,6 +135,11 @@ fn take_records(file: &dyn DiskFile, mut position: FilePosition, index: &mut Ind
         let piece = readable(file, position.offset, PIECE + RECORD_HEADER);
         let mut at = 0;
         while at < PIECE {
+            // Most of a preallocated file is blank, and no header begins with a zero.
+            if piece[at..].starts_with(&[0; SECTOR]) {
+                at += SECTOR;
+                continue;
+            }
             match RecordHeader::decode(position.plus(at), &piece[at..]) {
                 Some(header) if position.offset + at as u64 + u64::from(header.length) < end => {
                     take_record(file, position.plus(at), &header, index);
