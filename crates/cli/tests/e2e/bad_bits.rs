@@ -7,8 +7,8 @@
 use crate::harness::client::{Client, Consistency};
 use crate::harness::cluster::Cluster;
 use crate::harness::noise::Noise;
-use crate::harness::{eventually, run};
-use crate::support::{TIMING, binary, in_turn, launch, position};
+use crate::harness::{block_on, eventually, run};
+use crate::support::{TIMING, binary, launch, position};
 use crate::way_back::{between, newest, shell};
 use anyhow::{Context, bail, ensure};
 use std::collections::BTreeMap;
@@ -205,7 +205,7 @@ pub(crate) fn change(file: &Path, bytes: Range<usize>, change: impl Fn(u8) -> u8
 
 #[test]
 fn a_flipped_bit_costs_its_record_at_most() {
-    in_turn(async {
+    block_on(async {
         let each = std::env::var("QUORATE_BAD_BITS")
             .ok()
             .map(|each| each.parse())
@@ -334,7 +334,7 @@ fn worse_damage_costs_the_records_that_it_has_hit() {
             true,
         ),
     ];
-    in_turn(async {
+    block_on(async {
         let mut subject = Subject::new().await?;
         for (case, harm, may_lack, needs_help) in harms {
             let (lacking, needed_help) = subject.after(harm).await.context(case)?;

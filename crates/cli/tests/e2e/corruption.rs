@@ -2,11 +2,9 @@
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
-use crate::harness::eventually;
+use crate::harness::{block_on, eventually};
 use crate::storage::segments;
-use crate::support::{
-    TIMING, assert_refused, assert_says, in_turn, position, started, write_until_snapshots,
-};
+use crate::support::{TIMING, assert_refused, assert_says, position, started, write_until_snapshots};
 use anyhow::{Context, ensure};
 use quorate_wal::{Options, OsDisk, Record, Wal};
 use std::path::Path;
@@ -57,7 +55,7 @@ async fn diverge(flags: &str) -> anyhow::Result<Divergent> {
 
 #[test]
 fn a_member_whose_data_differ_raises_an_alarm_that_names_it() {
-    in_turn(async {
+    block_on(async {
         let mut divergent = diverge("--corrupt-check-time 1s").await?;
         let (wrong, member) = (divergent.wrong, divergent.member);
         let cluster = &mut divergent.cluster;
@@ -85,7 +83,7 @@ fn a_member_whose_data_differ_raises_an_alarm_that_names_it() {
 
 #[test]
 fn a_member_that_compares_at_its_start_does_not_serve_wrong_data() {
-    in_turn(async {
+    block_on(async {
         let (mut cluster, leader) = with_value("--feature-gates=InitialCorruptCheck=true").await?;
         let wrong = cluster.others(leader)[0];
         cluster.caught_up(wrong).await?;

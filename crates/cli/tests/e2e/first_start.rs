@@ -3,15 +3,16 @@
 //! A slow or nearly full machine causes legitimate warnings, which must not fail these tests. The tests therefore wait
 //! for log lines instead of sleeping, check only the beginning of a run, and ignore warnings about the machine.
 
+use crate::harness::block_on;
 use crate::harness::process::Process;
-use crate::support::{Site, in_turn, until};
+use crate::support::{Site, until};
 use serde_json::Value;
 use std::time::Duration;
 
 #[test]
 fn single_member_logs_no_warnings() {
     let site = Site::new();
-    in_turn(check_process(&site, &site.start_line(), READY));
+    block_on(check_process(&site, &site.start_line(), READY));
 }
 
 #[test]
@@ -19,24 +20,24 @@ fn single_managed_member_logs_no_warnings() {
     let sites = [Site::new()];
     let site = &sites[0];
     let line = managed_line(&sites, 0);
-    in_turn(check_process(site, &line, READY));
+    block_on(check_process(site, &line, READY));
 }
 
 #[test]
 fn dev_cluster_logs_no_warnings() {
     let site = Site::new();
-    in_turn(check_process(&site, &site.dev_line(), "Ctrl-C"));
+    block_on(check_process(&site, &site.dev_line(), "Ctrl-C"));
 }
 
 #[test]
 fn staggered_unmanaged_bootstrap_logs_no_warnings() {
-    in_turn(check_staggered(unmanaged_line, "waiting for the new cluster"));
+    block_on(check_staggered(unmanaged_line, "waiting for the new cluster"));
 }
 
 #[test]
 fn staggered_managed_bootstrap_logs_no_warnings() {
     // The first member logs the names of the members that it is waiting for.
-    in_turn(check_staggered(managed_line, NAMES[2]));
+    block_on(check_staggered(managed_line, NAMES[2]));
 }
 
 /// Starts one process and checks its log until `ready` appears.

@@ -4,10 +4,10 @@ use crate::harness::client::{Consistency, put_op, put_request};
 use crate::harness::cluster::Cluster;
 use crate::harness::noise::Noise;
 use crate::harness::process::Process;
-use crate::harness::{TIMEOUT, eventually};
+use crate::harness::{TIMEOUT, block_on, eventually};
 use crate::storage::segments;
 use crate::support::{
-    TIMING, assert_refused, ctl, in_turn, on_cluster, position, skip, snapshots_saved, started, until,
+    TIMING, assert_refused, ctl, on_cluster, position, skip, snapshots_saved, started, until,
     write_until_snapshots,
 };
 use anyhow::{Context, ensure};
@@ -196,7 +196,7 @@ fn stop_and_damage(cluster: &mut Cluster, node: usize) -> anyhow::Result<()> {
 
 #[test]
 fn a_follower_that_needs_a_record_which_the_others_have_compacted_gets_a_snapshot() {
-    in_turn(async {
+    block_on(async {
         let mut cluster = with_marked_value(3).await?;
         stop_and_damage(&mut cluster, 2)?;
         let client = cluster.client(0);
@@ -237,7 +237,7 @@ fn a_follower_that_needs_a_record_which_the_others_have_compacted_gets_a_snapsho
 
 #[test]
 fn a_record_that_no_member_has_is_named_and_a_new_member_gets_the_rest() {
-    in_turn(async {
+    block_on(async {
         let mut cluster = with_marked_value(1).await?;
         stop_and_damage(&mut cluster, 0)?;
         cluster.restart_with(0, &["--snapshot-catchup-entries", "1"])?;

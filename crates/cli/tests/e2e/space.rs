@@ -9,21 +9,19 @@ use crate::harness::cluster::Cluster;
 use crate::harness::noise::Noise;
 use crate::harness::{block_on, eventually, run};
 use crate::support::{
-    TIMING, TURN, assert_says, endpoints, http, patient_command, skip, started, until, write_until_snapshots,
+    TIMING, assert_says, endpoints, http, patient_command, skip, started, until, write_until_snapshots,
 };
 use anyhow::{Context, ensure};
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 use std::process::Command;
-use std::sync::PoisonError;
 
 /// Runs `test` where it may mount file systems.
 fn where_disks_can_be_mounted(test: impl Future<Output = anyhow::Result<()>>) {
     if std::env::var_os(INSIDE).is_some() {
         return block_on(test);
     }
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let may = Command::new("unshare").args(["--mount", "true"]).output();
     if !may.is_ok_and(|output| output.status.success()) {
         return skip("a small disk can only be mounted by root, with unshare of util-linux");

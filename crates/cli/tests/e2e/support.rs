@@ -10,7 +10,6 @@ use std::io::{PipeReader, Read, Write};
 use std::net::{Ipv4Addr, TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
 use tempfile::TempDir;
 
 /// Short, so that elections do not make the tests long.
@@ -19,18 +18,9 @@ pub(crate) const TIMING: &str = "--heartbeat-interval 50 --election-timeout 500"
 /// For tests that need no election, and that a member which is held up for a second or two would disturb.
 pub(crate) const STEADY: &str = "--heartbeat-interval 50 --election-timeout 4000";
 
-/// One test at a time: three of them would starve each other's elections on a small machine.
-pub(crate) static TURN: Mutex<()> = Mutex::new(());
-
-/// Runs a test when its [`TURN`] has come.
-pub(crate) fn in_turn(test: impl Future<Output = anyhow::Result<()>>) {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(test);
-}
-
-/// Runs a test in its turn, on a cluster that has a leader.
+/// Runs a test on a cluster that has a leader.
 pub(crate) fn on_cluster(size: u8, flags: &str, test: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>) {
-    in_turn(async { test(&mut started(size, flags).await?).await });
+    block_on(async { test(&mut started(size, flags).await?).await });
 }
 
 /// Starts a cluster with these flags, and waits until it has a leader.

@@ -10,9 +10,9 @@ use anyhow::ensure;
 use super::{Copies, copy, has_all, put};
 use crate::harness::client::Consistency;
 use crate::harness::cluster::Cluster;
-use crate::harness::{eventually, run};
+use crate::harness::{block_on, eventually, run};
 use crate::support::{
-    Site, assert_refused, assert_says, in_turn, on_cluster, quorate, skip, until, write_until_snapshots,
+    Site, assert_refused, assert_says, on_cluster, quorate, skip, until, write_until_snapshots,
 };
 
 const SHORT_LOG: &str = "--snapshot-count 10 --snapshot-catchup-entries 1";
@@ -135,7 +135,7 @@ async fn run_once(site: &Site, flags: &str) -> anyhow::Result<()> {
 
 #[test]
 fn foreign_files_do_not_prevent_the_first_start() {
-    in_turn(async {
+    block_on(async {
         for is_managed in [false, true] {
             let site = Site::new();
             add_foreign_files(&site.path("data"))?;
@@ -153,7 +153,7 @@ fn foreign_files_do_not_prevent_the_first_start() {
 
 #[test]
 fn files_created_by_root_belong_to_the_owner_of_the_directory() {
-    in_turn(async {
+    block_on(async {
         let site = Site::new();
         let data = site.path("data");
         fs::create_dir(&data)?;
