@@ -8,10 +8,9 @@ use std::fs;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
-use std::time::Duration;
 
 use common::line::{Line, hello, inquiry};
-use common::{Cluster, TIMEOUT, assert_says, logged, small_snapshots, until};
+use common::{Cluster, TIMEOUT, assert_says, count_in_log, logged, small_snapshots, until};
 use quorate::codec::Frame;
 use quorate::health::Cause;
 use quorate::{
@@ -96,11 +95,25 @@ fn refusal(cluster: &Cluster, leaf: &Leaf, frame: &Frame) -> String {
     Line::over(stream.unwrap()).refusal_of(frame)
 }
 
-/// True if a node knows a leader after more time than it normally needs.
+/// True if a node knows a leader.
 async fn takes_part(cluster: &Cluster, node: u64) -> bool {
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    let status = cluster.status(node).await;
-    status.leader.is_some()
+    cluster.status(node).await.leader.is_some()
+}
+
+/// Changes TLS files, and waits until these nodes have reloaded them for incoming and for outgoing connections.
+async fn reload(directory: &Path, nodes: &[u64], change: impl FnOnce()) {
+    let reloads = |node: u64| {
+        let certificate = directory.join(format!("node{node}.pem")).display().to_string();
+        count_in_log(&["reloaded TLS certificates", &certificate])
+    };
+    let before = Vec::from_iter(nodes.iter().map(|&node| (node, reloads(node))));
+    change();
+    for (node, count) in before {
+        until("the node has reloaded its files", async || {
+            reloads(node) >= count + 2
+        })
+        .await;
+    }
 }
 
 /// Waits until a node has logged that a connection to it was closed for this reason.
@@ -193,11 +206,11 @@ async fn a_node_of_another_authority_is_left_out_until_the_files_say_otherwise()
     THEIRS.issue(&directory, "node3", &for_members());
     cluster.start_node(3);
     cluster.write(1, 2).await;
-    assert!(!takes_part(&cluster, 3).await);
     // Its own connections are refused, and the others close theirs to it. Both sides log the reason.
     logged_as_closed("not signed by a trusted CA").await;
     logged_as_unreached(&cluster, 3, "not signed by a trusted CA").await;
     logged_as_unreached(&cluster, 1, "rejected the TLS handshake: UnknownCA").await;
+    assert!(!takes_part(&cluster, 3).await);
 
     let ca = directory.join("ca.pem");
     let both = fs::read_to_string(&ca).unwrap() + &read(&THEIRS.write(&directory, "theirs"));
@@ -221,7 +234,6 @@ async fn an_expired_certificate_is_no_peers() {
     OURS.issue(&certificates(&config), "node2", &for_members().expired());
     cluster.start_node(2);
     cluster.write(1, 2).await;
-    assert!(!takes_part(&cluster, 2).await);
     logged(&[
         "local TLS certificate has expired or is not yet valid",
         "node2.pem",
@@ -230,6 +242,7 @@ async fn an_expired_certificate_is_no_peers() {
     logged_as_closed("the certificate has expired").await;
     logged_as_unreached(&cluster, 2, "the certificate has expired").await;
     logged_as_unreached(&cluster, 1, "rejected the TLS handshake: CertificateExpired").await;
+    assert!(!takes_part(&cluster, 2).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -239,11 +252,11 @@ async fn plain_text_and_tls_refuse_each_other_and_say_so() {
         _ => mutual(config),
     });
     cluster.write(1, 1).await;
-    assert!(!takes_part(&cluster, 3).await);
     let ours = "the peer uses TLS, but this member does not";
     logged_as_closed(ours).await;
     logged_as_unreached(&cluster, 1, ours).await;
     logged_as_closed("expected a TLS handshake, but the remote host sent non-TLS data").await;
+    assert!(!takes_part(&cluster, 3).await);
     // During the startup grace period, a peer that closes the connection is assumed to be starting.
     logged(&[
         "waiting for peer to become reachable",
@@ -288,9 +301,12 @@ async fn write_without_the_third(cluster: &Cluster, value: u64) {
     })
     .await;
     cluster.write(1, value).await;
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    let values = cluster.node(3).read_local(()).await.unwrap();
-    assert!(!values.contains(&value), "node 3 still hears of what is written");
+    let holds = async |node| cluster.node(node).read_local(()).await.unwrap().contains(&value);
+    until("nodes 1 and 2 have applied the write", async || {
+        holds(1).await && holds(2).await
+    })
+    .await;
+    assert!(!holds(3).await, "node 3 still hears of what is written");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -308,8 +324,10 @@ async fn connections_end_when_the_certificate_is_revoked_that_they_began_with() 
     cluster.all_hold(&[1]).await;
     // A list without any of the connected certificates closes no connection.
     let directory = certificates(&cluster.config(1));
-    OURS.revoke(&directory, "revoked", &[98, 99]);
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    reload(&directory, &[1, 2], || {
+        OURS.revoke(&directory, "revoked", &[98, 99]);
+    })
+    .await;
     cluster.write(3, 2).await;
     cluster.all_hold(&[1, 2]).await;
     assert!(!common::log_contains(&["no longer trusted", "revoked"]));
@@ -342,17 +360,21 @@ async fn connections_end_when_the_authority_of_their_certificate_is_trusted_no_m
     // All trust both. Two get certificates by the new one, and trust it alone from then on.
     let directory = certificates(&cluster.config(1));
     let theirs = read(&THEIRS.write(&directory, "theirs"));
-    for node in 1..=3 {
-        let file = directory.join(format!("ca{node}.pem"));
-        let both = read(&file) + &theirs;
-        fs::write(file, both).unwrap();
-    }
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    reload(&directory, &[1, 2, 3], || {
+        for node in 1..=3 {
+            let file = directory.join(format!("ca{node}.pem"));
+            let both = read(&file) + &theirs;
+            fs::write(file, both).unwrap();
+        }
+    })
+    .await;
     let leaf = for_members();
-    for node in 1..=2 {
-        THEIRS.issue(&directory, &format!("node{node}"), &leaf);
-    }
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    reload(&directory, &[1, 2], || {
+        for node in 1..=2 {
+            THEIRS.issue(&directory, &format!("node{node}"), &leaf);
+        }
+    })
+    .await;
     cluster.write(3, 2).await;
     cluster.all_hold(&[1, 2]).await;
     for node in 1..=2 {

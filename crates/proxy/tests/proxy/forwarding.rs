@@ -1,7 +1,5 @@
 //! Routes, fences and tunnels.
 
-use std::time::Duration;
-
 use quorate_migration::directive::ForcedRollback;
 use quorate_migration::{Contact, Phase, Side};
 use quorate_proxy::Health;
@@ -13,6 +11,7 @@ use tokio::net::TcpListener;
 use crate::fixture::{
     Machine, backend, directive, eventually, expect_client, expect_closed, forced, identity, key, state,
 };
+use crate::log::logged;
 
 #[tokio::test]
 async fn cutover_fences_existing_clients_and_holds_new_ones() {
@@ -181,7 +180,7 @@ async fn public_port_is_taken_only_after_etcd_has_moved() {
         has_taken_over: false,
         ..first
     });
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    logged(&["waiting for etcd to move", &a.config.etcd_url]).await;
     drop(
         TcpListener::bind(a.config.listen[0])
             .await
@@ -198,8 +197,8 @@ async fn proxy_that_starts_first_leaves_the_port_to_an_etcd_that_was_moved_back(
     let mut a = Machine::new("a").await;
     a.config.etcd = a.closed_port();
     let server = a.spawn(state(&a.identity, a.directive(1, Phase::Following, Side::Old)));
-    for _ in 0..2 {
-        tokio::time::sleep(Duration::from_millis(300)).await;
+    for waiting in ["not listening yet", "waiting for etcd to move"] {
+        logged(&[waiting, &a.config.etcd_url]).await;
         let _etcd = TcpListener::bind(a.config.listen[0])
             .await
             .expect("etcd can start on its public port");
@@ -213,7 +212,7 @@ async fn finished_proxy_listens_only_if_quorate_is_still_behind_it() {
     let endpoint = a.closed_port();
     a.config.new_endpoints = vec![backend(endpoint)];
     a.spawn(state(&a.identity, a.directive(5, Phase::Ended, Side::New)));
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    logged(&["not listening, because the migration has ended"]).await;
     assert_eq!(a.report().await, None);
 
     let _quorate = TcpListener::bind(endpoint).await.unwrap();

@@ -4,4 +4,5 @@
 
 mod fixture;
 mod forwarding;
+mod log;
 mod state;

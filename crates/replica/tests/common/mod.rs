@@ -367,10 +367,16 @@ pub(crate) fn assert_says(text: impl ToString, parts: &[&str]) {
 
 /// True if a node of this process has logged a line with all these words.
 pub(crate) fn log_contains(words: &[&str]) -> bool {
+    count_in_log(words) > 0
+}
+
+/// The number of logged lines that contain all these words.
+pub(crate) fn count_in_log(words: &[&str]) -> usize {
     let log = LOG.0.lock().unwrap();
     let text = String::from_utf8_lossy(&log);
     text.lines()
-        .any(|line| words.iter().all(|word| line.contains(word)))
+        .filter(|line| words.iter().all(|word| line.contains(word)))
+        .count()
 }
 
 /// Waits until a line with all these words is logged; a [`Cluster`] or the test must have begun [`LOG`].

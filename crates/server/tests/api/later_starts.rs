@@ -8,7 +8,8 @@ use quorate_server::{ClusterState, InitialCluster, Server, ServerConfig, Url};
 use tokio::net::TcpListener;
 
 use crate::harness::{
-    Cluster, Scratch, TIMEOUT, check_says, name_only_itself, own_host, own_url, peer_url, refusal_of,
+    Cluster, Scratch, TIMEOUT, check_says, eventually, name_only_itself, own_host, own_url, peer_url,
+    refusal_of,
 };
 
 /// Stops a member, starts it with a changed configuration, and checks that it gets the writes made meanwhile.
@@ -58,8 +59,11 @@ async fn a_member_that_has_lost_its_first_snapshot_does_not_lead_alone() {
         name_only_itself(config);
     });
     cluster.restart(2).await;
-    // A lone voter leads at once, so a longer wait would show no more.
-    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    // A lone voter would have elected itself before it could hear from the others.
+    eventually("the member knows a leader", async || {
+        cluster.server(2).has_leader()
+    })
+    .await;
     assert!(!cluster.server(2).is_leader());
 }
 

@@ -10,7 +10,8 @@ use tokio::task::JoinHandle;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::harness::{Client, Cluster, check_error, check_text, keys, ok, range, text};
+use crate::exposition::metric;
+use crate::harness::{Client, Cluster, check_error, check_text, eventually, keys, ok, range, text};
 
 fn locks(cluster: &Cluster, member: usize) -> LockClient<Channel> {
     LockClient::new(cluster.client(member).channel)
@@ -170,8 +171,13 @@ async fn a_waiter_that_goes_away_at_once_leaves_nothing() {
         let timeout = Duration::from_micros(micros);
         assert!(tokio::time::timeout(timeout, call).await.is_err());
     }
-    queue(&mut client, &["l/1"]).await;
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let calls = async |series| metric(&cluster, 0, series, &[("grpc_method", "Lock")]).await;
+    eventually("the member has ended all calls", async || {
+        calls("grpc_server_handled_total").await == calls("grpc_server_started_total").await
+    })
+    .await;
+    // This write follows any that a call has proposed, so no key can appear after the check.
+    client.put("barrier", "").await;
     queue(&mut client, &["l/1"]).await;
 }
 

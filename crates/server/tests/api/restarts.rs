@@ -1,9 +1,11 @@
 //! Restarted members: they never return older data than before, and do not answer until that is certain.
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use futures::poll;
 use http::Request;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::authpb::permission::Type;
@@ -291,8 +293,15 @@ async fn whoever_comes_early_waits_and_is_served() {
 async fn page_by_http2(channel: &Channel, method: &str, path: &str) -> u16 {
     let request = Request::builder().method(method).uri(path);
     let answer = channel.clone().oneshot(request.body(Body::empty()).unwrap());
-    let answer = tokio::time::timeout(Duration::from_secs(10), answer).await;
+    let answer = tokio::time::timeout(TIMEOUT / 2, answer).await;
     answer.expect("no answer comes").unwrap().status().as_u16()
+}
+
+/// Sends a call on `channel`, and checks that it is still waiting after the member has answered a later request.
+async fn deliver(mut call: Pin<&mut impl Future>, channel: &Channel) {
+    assert!(poll!(call.as_mut()).is_pending());
+    assert_eq!(page_by_http2(channel, "GET", "/livez").await, 200);
+    assert!(poll!(call).is_pending(), "the call did not wait");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -312,11 +321,11 @@ async fn pages_are_answered_early_by_http_2_and_calls_wait() {
     // A call waits even on a connection that has brought a page.
     let mut client = cluster.client(0);
     page_by_http2(&client.channel, "GET", "/livez").await;
-    let call = tokio::spawn(async move { client.range(local("a")).await });
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    assert!(!call.is_finished());
+    let channel = client.channel.clone();
+    let mut call = pin!(client.range(local("a")));
+    deliver(call.as_mut(), &channel).await;
     cluster.restart(1).await;
-    assert_eq!(call.await.unwrap().kvs[0].value, "1");
+    assert_eq!(call.await.kvs[0].value, "1");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -394,9 +403,10 @@ async fn a_member_left_behind_lets_no_stranger_change_the_members() {
     let same_as_before = peer_url(cluster.config(2));
     let mut stranger = cluster.client(2);
     assert_eq!(stranger.range(local("a")).await.kvs[0].value, "1");
-    let update = tokio::spawn(async move { stranger.update(id, &[&same_as_before]).await });
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    let channel = stranger.channel.clone();
+    let mut update = pin!(async { stranger.update(id, &[&same_as_before]).await });
+    deliver(update.as_mut(), &channel).await;
     cluster.restart(0).await;
     cluster.restart(1).await;
-    check_error(update.await.unwrap(), EtcdError::UserEmpty);
+    check_error(update.await, EtcdError::UserEmpty);
 }

@@ -135,6 +135,15 @@ async fn what_the_memory_has_no_room_for_is_refused() {
     );
 }
 
+/// Waits until the first member knows that the member `name` has reached its memory limit.
+async fn wait_until_memory_is_full(cluster: &Cluster, name: &str) {
+    let labels = format!(r#"member="{name}",cause="memory_full""#);
+    eventually("health names the member", async || {
+        get(cluster, 0, "/metrics").await.1.contains(&labels)
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newcomer_without_room_stops_no_writes_while_the_others_are_a_majority() {
     let mut cluster = Cluster::start(3).await;
@@ -146,8 +155,7 @@ async fn a_newcomer_without_room_stops_no_writes_while_the_others_are_a_majority
     config.limits.memory_bytes = Some(1 << 20);
     client.add_voter(peer_url(&config)).await.unwrap();
     cluster.join(config).await;
-    // It looks once a second.
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    wait_until_memory_is_full(&cluster, "m4").await;
     client.put("b", "1").await;
     cluster.stop(1).await;
     wait_until_it_is_raised(&mut client).await;
@@ -172,11 +180,7 @@ async fn one_member_without_memory_stops_no_writes_on_the_others() {
     for number in 0..52 {
         write(format!("{number:x<20000}")).await;
     }
-    eventually("health names the member", async || {
-        let (_, metrics) = get(&cluster, 0, "/metrics").await;
-        metrics.contains(r#"member="m3",cause="memory_full""#)
-    })
-    .await;
+    wait_until_memory_is_full(&cluster, "m3").await;
     write("b".to_owned()).await;
     eventually("the full member accepts puts too", async || {
         cluster.client(2).kv.put(put("b", "1")).await.is_ok()
