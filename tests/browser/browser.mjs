@@ -6,6 +6,8 @@ import { chromium, firefox } from "playwright-core";
 
 export const DESKTOP = { width: 1280, height: 800 };
 export const PHONE = { width: 390, height: 844 };
+// A wait ends when its condition is true. The limit only ends a test that has failed, so it allows for a busy machine.
+const TIMEOUT = 120_000;
 
 /** Starts headless Chromium: the program in $CHROMIUM, or else the one on PATH. With $FIREFOX it starts that program. */
 export function launch() {
@@ -23,7 +25,7 @@ export function launch() {
 export async function newPage(browser, options = {}) {
   const context = await browser.newContext({ viewport: DESKTOP, ...options });
   const page = await context.newPage();
-  page.setDefaultTimeout(15_000);
+  page.setDefaultTimeout(TIMEOUT);
   page.errors = [];
   // Firefox reports a request to a server that is down like an exception, even if the page has handled it.
   const isRefusedRequest = (error) => String(error).includes("CORS request did not succeed");

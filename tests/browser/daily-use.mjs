@@ -20,7 +20,6 @@ for (const member of cluster.members) cluster.start(member, "--dashboard-edits",
 const { url } = cluster.members[0];
 const browser = await launch();
 const page = await newPage(browser);
-page.setDefaultTimeout(40_000);
 
 const quorate = async (...words) => (await promisify(execFile)(binary, [...words, `--endpoints=${url}`])).stdout;
 const see = (text, within = "body") => page.locator(within).getByText(text).first().waitFor();

@@ -15,7 +15,6 @@ const cluster = new Cluster(binary, ["n1", "n2", "n3"], "--quota-backend-bytes=6
 const [n1, n2, n3] = cluster.members;
 const browser = await launch();
 const page = await newPage(browser);
-page.setDefaultTimeout(60_000);
 page.on("console", (message) => /Content Security|Trusted/.test(message.text()) && page.errors.push(message.text()));
 
 const open = (view) => page.goto(`${n1.url}/dashboard/#/${view}`);

@@ -99,7 +99,6 @@ async function serve(words, env) {
 const address = await serve(["--cert=root.crt", "--key=root.key"]);
 const browser = await launch();
 const page = await newPage(browser);
-page.setDefaultTimeout(60_000);
 page.on("console", (message) => /Content Security|Trusted/.test(message.text()) && page.errors.push(message.text()));
 page.on("request", (request) => request.url().startsWith("http://127.0.0.1:") || page.errors.push(request.url()));
 

@@ -21,7 +21,6 @@ const see = (selector, hasText) => page.locator(selector, { hasText }).first().w
 function visit(name, fragment, options, body) {
   return check(name, async () => {
     page = await newPage(browser, options);
-    page.setDefaultTimeout(120_000);
     page.on("request", (request) => request.url().startsWith(server.address) || page.errors.push(request.url()));
     try {
       await page.goto(server.address + fragment);
@@ -374,7 +373,6 @@ await check("the export plays from a subfolder of a plain web server", async () 
   try {
     const address = String(await once(site.stdout, "data")).match(/http:[^)]+/)[0];
     page = await newPage(browser);
-    page.setDefaultTimeout(120_000);
     await page.goto(`${address}any folder/lab/${LED}`);
     await see(".node", "leader");
     assert.deepEqual(page.errors, []);

@@ -9,14 +9,16 @@ cd "$(dirname "$0")/../.."
 # shellcheck source=tests/e2e/lib.sh
 . tests/e2e/lib.sh
 target=$(realpath "$1")
+# Both attempts must install the same commit, even if HEAD moves in between.
+commit=$(git rev-parse HEAD)
 
 install() {
-    CARGO_NET_RETRY=0 cargo install --quiet --debug --locked --git "file://$PWD" --rev "$(git rev-parse HEAD)" \
+    CARGO_NET_RETRY=0 cargo install --quiet --debug --locked --git "file://$PWD" --rev "$commit" \
         --root "$scratch/root" --target-dir "$target" "$@" quorate-cli
 }
 
 # Without a network the first call only clones the repository. The second then has all that it needs.
-install 2>/dev/null || install --offline
+install 2>"$scratch/first.err" || install --offline || { cat "$scratch/first.err" >&2 && false; }
 check "the program is installed" 0 $?
 version=$(cargo pkgid -p quorate-cli | sed 's/.*@//')
 check "the installed program runs" "quorate $version" "$("$scratch/root/bin/quorate" --version)"
