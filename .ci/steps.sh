@@ -34,10 +34,23 @@ step_generated_code() {
     check "tests of xtask" cargo test --quiet -p xtask
 }
 
-# The dependencies have allowed licences and no unexplained duplicates.
+# The dependencies have allowed licences and no unexplained duplicates, and tests do not build them a second time.
 step_dependencies() {
+    check "tests reuse the dependencies of the program" tests_add_no_features
     needs_conda cargo-deny=0.19.0 && check "dependencies" cargo-deny --workspace check licenses bans sources
 }
+
+tests_add_no_features() {
+    local program tests rebuilt
+    program=$(crates_with_features normal,build) && tests=$(crates_with_features normal,build,dev) || return
+    rebuilt=$(comm -23 <(echo "$program") <(echo "$tests"))
+    [ -n "$rebuilt" ] || return 0
+    printf 'Tests enable more features of these crates. Add them to tools/test-features/Cargo.toml:\n%s\n' "$rebuilt"
+    return 1
+}
+
+# crates_with_features KINDS: lists the crates that these kinds of dependencies need, each with its features.
+crates_with_features() { cargo tree --edges "$1" --prefix none --format '{p} {f}' | sed 's/ (\*)$//' | sort -u; }
 
 # Shell, Python, JavaScript and workflow files pass their linters, except the files in .ci/lint-exempt.txt.
 step_scripts() {
