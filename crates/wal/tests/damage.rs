@@ -460,3 +460,25 @@ fn any_overwritten_byte_costs_a_salvaged_log_one_entry_at_most() {
         assert!(lost <= 1, "byte {offset} costs {lost} entries");
     }
 }
+
+#[test]
+fn a_salvaged_log_has_the_entries_that_follow_blank_sectors() {
+    let large = body(1, 5000);
+    let disk = synced(&[
+        vec![entry(1, 1, "before the hole")],
+        vec![entry(2, 1, large.clone()), entry(3, 1, "after the hole")],
+        vec![entry(4, 1, "the last")],
+    ]);
+    // The hole ends at the header of the third entry, which is not at a sector boundary.
+    let end = offset_of(&disk, &large) + large.len() as u64;
+    let start = offset_of(&disk, b"before the hole") + 100;
+    write(
+        &disk,
+        FIRST,
+        start,
+        &vec![0; usize::try_from(end - start).unwrap()],
+    );
+
+    let log = salvage_log(Arc::new(disk), Path::new(DIR), WAL_ID).unwrap();
+    assert_eq!(log.reader.read(1, 3, 3, 0).unwrap()[0].body, "after the hole");
+}
