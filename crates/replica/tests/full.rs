@@ -1,6 +1,6 @@
 //! A full disk: the node waits for room, and goes on.
 
-use crate::common::{Cluster, Node, TIMEOUT, count_in_log, until};
+use crate::common::{Cluster, Node, TIMEOUT, logged, until};
 use quorate::health::Cause;
 use quorate_wal::{Disk, MemDisk, OpenMode};
 use tokio::time::timeout;
@@ -77,10 +77,8 @@ async fn a_snapshot_that_was_asked_for_is_written_once_there_is_room() {
         node.propose(value).await.unwrap();
     }
     disk.set_capacity(0);
-    let failures = || count_in_log(&["not enough disk space to save a snapshot"]);
-    let before = failures();
     let id = node.trigger_snapshot().await.unwrap().unwrap();
-    until("the snapshot has found no room", async || failures() > before).await;
+    logged(&["not enough disk space to save a snapshot", &format!("id={id}")]).await;
     assert_eq!(
         node.watch_status().borrow().snapshot.index.0,
         0,

@@ -3,7 +3,7 @@
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use crate::space::health;
-use crate::support::{TIMING, binary, on_cluster, until};
+use crate::support::{STEADY, binary, on_cluster, until};
 use anyhow::ensure;
 use std::process::Command;
 
@@ -30,7 +30,7 @@ async fn until_told(
 
 #[test]
 fn frozen_members_are_named_by_the_one_that_is_reached() {
-    on_cluster(3, TIMING, async |cluster| {
+    on_cluster(3, STEADY, async |cluster| {
         let leader = cluster.leader().await?;
         let others = cluster.others(leader);
         let frozen = |index: usize| format!("member {:?} is unreachable", cluster.name(others[index]));

@@ -16,12 +16,16 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 /// Runs `test` where it may mount file systems.
 fn where_disks_can_be_mounted(test: impl Future<Output = anyhow::Result<()>>) {
     if std::env::var_os(INSIDE).is_some() {
         return block_on(test);
     }
+    // Two child processes could derive the same loopback addresses from their process IDs.
+    static CHILD: Mutex<()> = Mutex::new(());
+    let _only_child = CHILD.lock().unwrap_or_else(PoisonError::into_inner);
     let may = Command::new("unshare").args(["--mount", "true"]).output();
     if !may.is_ok_and(|output| output.status.success()) {
         return skip("a small disk can only be mounted by root, with unshare of util-linux");

@@ -28,7 +28,6 @@ pub(crate) struct Machine {
 
 impl Machine {
     pub(crate) async fn new(name: &str) -> Machine {
-        crate::log::record();
         let listen = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
         let etcd = listen().await;
         let quorate = [listen().await, listen().await];

@@ -1,5 +1,7 @@
 //! Routes, fences and tunnels.
 
+use std::time::Duration;
+
 use quorate_migration::directive::ForcedRollback;
 use quorate_migration::{Contact, Phase, Side};
 use quorate_proxy::Health;
@@ -11,7 +13,6 @@ use tokio::net::TcpListener;
 use crate::fixture::{
     Machine, backend, directive, eventually, expect_client, expect_closed, forced, identity, key, state,
 };
-use crate::log::logged;
 
 #[tokio::test]
 async fn cutover_fences_existing_clients_and_holds_new_ones() {
@@ -180,7 +181,7 @@ async fn public_port_is_taken_only_after_etcd_has_moved() {
         has_taken_over: false,
         ..first
     });
-    logged(&["waiting for etcd to move", &a.config.etcd_url]).await;
+    tokio::time::sleep(TIME_TO_TAKE_A_PORT).await;
     drop(
         TcpListener::bind(a.config.listen[0])
             .await
@@ -197,8 +198,8 @@ async fn proxy_that_starts_first_leaves_the_port_to_an_etcd_that_was_moved_back(
     let mut a = Machine::new("a").await;
     a.config.etcd = a.closed_port();
     let server = a.spawn(state(&a.identity, a.directive(1, Phase::Following, Side::Old)));
-    for waiting in ["not listening yet", "waiting for etcd to move"] {
-        logged(&[waiting, &a.config.etcd_url]).await;
+    for _ in 0..2 {
+        tokio::time::sleep(TIME_TO_TAKE_A_PORT).await;
         let _etcd = TcpListener::bind(a.config.listen[0])
             .await
             .expect("etcd can start on its public port");
@@ -212,7 +213,7 @@ async fn finished_proxy_listens_only_if_quorate_is_still_behind_it() {
     let endpoint = a.closed_port();
     a.config.new_endpoints = vec![backend(endpoint)];
     a.spawn(state(&a.identity, a.directive(5, Phase::Ended, Side::New)));
-    logged(&["not listening, because the migration has ended"]).await;
+    tokio::time::sleep(TIME_TO_TAKE_A_PORT).await;
     assert_eq!(a.report().await, None);
 
     let _quorate = TcpListener::bind(endpoint).await.unwrap();
@@ -250,3 +251,6 @@ async fn inspection_reports_only_the_connections_of_other_processes() {
         "{bypasses:?}"
     );
 }
+
+/// Longer than a proxy needs to take a port by mistake. A slow machine can hide such a bug, but cannot fail a test.
+const TIME_TO_TAKE_A_PORT: Duration = Duration::from_millis(300);

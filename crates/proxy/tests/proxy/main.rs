@@ -4,5 +4,4 @@
 
 mod fixture;
 mod forwarding;
-mod log;
 mod state;

@@ -176,7 +176,7 @@ async fn a_waiter_that_goes_away_at_once_leaves_nothing() {
         calls("grpc_server_handled_total").await == calls("grpc_server_started_total").await
     })
     .await;
-    // This write follows any that a call has proposed, so no key can appear after the check.
+    // This write is applied after those that the calls have proposed, so the check sees their keys.
     client.put("barrier", "").await;
     queue(&mut client, &["l/1"]).await;
 }

@@ -301,7 +301,9 @@ async fn page_by_http2(channel: &Channel, method: &str, path: &str) -> u16 {
 async fn deliver(mut call: Pin<&mut impl Future>, channel: &Channel) {
     assert!(poll!(call.as_mut()).is_pending());
     assert_eq!(page_by_http2(channel, "GET", "/livez").await, 200);
-    assert!(poll!(call).is_pending(), "the call did not wait");
+    // A call that does not wait could still be answered a little later than the page.
+    let answer = tokio::time::timeout(Duration::from_millis(200), call).await;
+    assert!(answer.is_err(), "the call did not wait");
 }
 
 #[tokio::test(flavor = "multi_thread")]

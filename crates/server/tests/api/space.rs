@@ -157,6 +157,7 @@ async fn a_newcomer_without_room_stops_no_writes_while_the_others_are_a_majority
     cluster.join(config).await;
     wait_until_memory_is_full(&cluster, "m4").await;
     client.put("b", "1").await;
+    assert_eq!(client.alarms().await, []);
     cluster.stop(1).await;
     wait_until_it_is_raised(&mut client).await;
 }
