@@ -18,7 +18,10 @@ step_lints() { check "lints" cargo clippy --workspace --all-targets --features q
 
 # The documentation of the crates builds without warnings, and has the public items of the last release unchanged.
 step_rustdoc() {
-    check "rustdoc" env RUSTDOCFLAGS='-D warnings --cfg api_check' cargo doc --no-deps --quiet &&
+    # Without a selection, `tools/test-features` would add the items that exist only for tests.
+    local packages
+    mapfile -t packages < <(awk -F '"' '/^name = / { print "--package=" $2; nextfile }' crates/*/Cargo.toml)
+    check "rustdoc" env RUSTDOCFLAGS='-D warnings --cfg api_check' cargo doc --no-deps --quiet "${packages[@]}" &&
         check "the public API" tests/released/api.py "$target/doc"
 }
 
@@ -36,16 +39,17 @@ step_generated_code() {
 
 # The dependencies have allowed licences and no unexplained duplicates, and tests do not build them a second time.
 step_dependencies() {
-    check "tests reuse the dependencies of the program" tests_add_no_features
+    check "tests reuse the dependencies of the binary" tests_add_no_features
     needs_conda cargo-deny=0.19.0 && check "dependencies" cargo-deny --workspace check licenses bans sources
 }
 
 tests_add_no_features() {
-    local program tests rebuilt
-    program=$(crates_with_features normal,build) && tests=$(crates_with_features normal,build,dev) || return
-    rebuilt=$(comm -23 <(echo "$program") <(echo "$tests"))
+    local binary tests rebuilt
+    binary=$(crates_with_features normal,build) && tests=$(crates_with_features normal,build,dev) || return
+    rebuilt=$(comm -23 <(echo "$binary") <(echo "$tests"))
     [ -n "$rebuilt" ] || return 0
-    printf 'Tests enable more features of these crates. Add them to tools/test-features/Cargo.toml:\n%s\n' "$rebuilt"
+    echo "Tests build these crates with other features. Add the missing ones to tools/test-features/Cargo.toml:"
+    grep -F -f <(cut -d ' ' -f 1,2 <<<"$rebuilt") <<<"$binary"$'\n'"$tests" | sort -u
     return 1
 }
 

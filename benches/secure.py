@@ -49,7 +49,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=5, help="duration of a throughput run (default: %(default)s)")
     options = parser.parse_args()
     if not options.quorate.is_file():
-        parser.error(f"{options.quorate} is not a file; run `cargo build --release`, or pass --quorate")
+        parser.error(f"{options.quorate} is not a file; run `cargo build --release -p quorate-cli`, or pass --quorate")
     if min(options.pairs, options.seconds) < 1:
         parser.error("--pairs and --seconds must be at least 1")
 

@@ -1,7 +1,7 @@
 """Fixtures and hooks shared by the scenario tests, which need Linux and keep their files under $TMPDIR.
 
     pip install -r tests/requirements.txt
-    cargo build --release
+    cargo build --release -p quorate-cli
     pytest --collect-only -q        list all scenarios
     pytest -k NAME                  run one scenario
     pytest tests/healing -n 2       run one suite, two scenarios at a time
@@ -128,7 +128,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if any(config.getoption(option) for option in listing_options):
         return
 
-    require_executable(binary_path(config), "run `cargo build --release`, or pass --quorate=PATH")
+    require_executable(binary_path(config), "run `cargo build --release -p quorate-cli`, or pass --quorate=PATH")
     if old_binary := config.getoption("--old-quorate"):
         require_executable(Path(old_binary), "check --old-quorate")
 

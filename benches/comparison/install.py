@@ -14,7 +14,7 @@ TOOLS = TARGET / "compare" / "tools"
 PEERS_TARGET = ROOT / "benches/peers/target"
 # The path of each of our programs, and the arguments of `cargo build --release` for it.
 OURS = {
-    "quorate": (TARGET / "release/quorate", []),
+    "quorate": (TARGET / "release/quorate", ["-p", "quorate-cli"]),
     "rig": (TARGET / "release/rig", ["-p", "quorate-rig"]),
     "peers": (
         PEERS_TARGET / "release/quorate-bench-peers",

@@ -26,7 +26,7 @@ impl Program {
         };
         ensure!(
             program.is_file(),
-            "{} is missing: build it with `cargo build --release`, or name another with --bin",
+            "{} is missing: build it with `cargo build --release -p quorate-cli`, or name another with --bin",
             program.display()
         );
         Ok(program.canonicalize()?)
