@@ -302,7 +302,7 @@ async fn deliver(mut call: Pin<&mut impl Future>, channel: &Channel) {
     assert!(poll!(call.as_mut()).is_pending());
     assert_eq!(page_by_http2(channel, "GET", "/livez").await, 200);
     // A call that does not wait could still be answered a little later than the page.
-    let answer = tokio::time::timeout(Duration::from_millis(200), call).await;
+    let answer = tokio::time::timeout(Duration::from_millis(500), call).await;
     assert!(answer.is_err(), "the call did not wait");
 }
 
