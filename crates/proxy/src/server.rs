@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use quorate_connections::LogThrottle;
 use quorate_migration::directive::{Directive, Reports, Route};
@@ -89,7 +89,12 @@ impl Server {
     }
 
     /// Takes over the public addresses once etcd has left them, and serves them until the future is dropped.
-    pub async fn run(self: Arc<Self>) -> Infallible {
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, Infallible> {
+        // Boxed, so that the loop is compiled with this crate's optimization level instead of the caller's.
+        Box::pin(self.take_over_and_serve())
+    }
+
+    async fn take_over_and_serve(self: Arc<Self>) -> Infallible {
         listener::let_etcd_start_first(&self).await;
         listener::wait_for_move(&self).await;
         let state = self.state();

@@ -3,6 +3,7 @@
 use super::{HEARTBEAT, Job, Replicator};
 use crate::preflight::name_clusters;
 use crate::{Error, Pair, Result};
+use futures::future::LocalBoxFuture;
 use quorate_migration::{Pairing, Phase, ProxySecret, Side, Takeover};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -12,7 +13,12 @@ use tokio::time::sleep;
 ///
 /// The caller drops the future when its member loses the leadership. The next leader need not wait for that, because
 /// taking over raises the epoch, which both the new cluster and the proxies check.
-pub async fn host(pair: &Pair) {
+pub fn host(pair: &Pair) -> LocalBoxFuture<'_, ()> {
+    // Boxed, so that the loop is compiled with this crate's optimization level instead of the caller's.
+    Box::pin(pair_and_replicate(pair))
+}
+
+async fn pair_and_replicate(pair: &Pair) {
     let replicator = Replicator::new(pair);
     loop {
         let outcome = match pair.pairing().await {

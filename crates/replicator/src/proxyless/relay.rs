@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::pair::Pair;
 use crate::staggered;
 use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use quorate_kv::follow::{Phase, Side};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -24,7 +24,12 @@ use tokio::{select, try_join};
 ///
 /// # Errors
 /// If it cannot listen on the address, or the clusters are not those of the pairing.
-pub async fn run(pair: &Pair, address: SocketAddr) -> Result<String> {
+pub fn run(pair: &Pair, address: SocketAddr) -> LocalBoxFuture<'_, Result<String>> {
+    // Boxed, so that the loop is compiled with this crate's optimization level instead of the caller's.
+    Box::pin(relay(pair, address))
+}
+
+async fn relay(pair: &Pair, address: SocketAddr) -> Result<String> {
     let listener = listen(address).map_err(|error| {
         Error::Configuration(format!(
             "cannot listen on {address}: {error}; choose another address with --listen"

@@ -2,6 +2,7 @@
 
 use crate::driver::{HEARTBEAT, Job, Replicator, TAKEOVER_TIMEOUT};
 use crate::{Error, Pair, Renewals, Result};
+use futures::future::LocalBoxFuture;
 use quorate_migration::{Pairing, Phase, Side};
 use std::time::Duration;
 use tokio::select;
@@ -11,7 +12,12 @@ use tokio::time::{Instant, sleep, timeout};
 ///
 /// # Errors
 /// If the clusters cannot be paired, or replication cannot continue without an operator.
-pub async fn run(pair: &Pair, source: Side) -> Result<String> {
+pub fn run(pair: &Pair, source: Side) -> LocalBoxFuture<'_, Result<String>> {
+    // Boxed, so that the loop is compiled with this crate's optimization level instead of the caller's.
+    Box::pin(pair_and_stand_by(pair, source))
+}
+
+async fn pair_and_stand_by(pair: &Pair, source: Side) -> Result<String> {
     let replicator = Replicator::new(pair);
     let begin = async {
         while let Err(error) = pair.begin(source).await {
