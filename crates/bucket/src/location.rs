@@ -109,6 +109,10 @@ impl Location {
             return Ok(None);
         };
         // This fails harmlessly if the application has installed its own provider.
+        #[allow(
+            deprecated,
+            reason = "ring has no post-quantum algorithms, but needs only a C compiler"
+        )]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));

@@ -189,7 +189,7 @@ fn name(suite: CipherSuite) -> String {
     deprecated,
     reason = "rustls deprecates it from 0.23.48 on, because it has no post-quantum algorithms"
 )]
-fn ring_provider() -> CryptoProvider {
+pub(crate) fn ring_provider() -> CryptoProvider {
     ring::default_provider()
 }
 

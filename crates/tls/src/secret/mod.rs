@@ -30,6 +30,7 @@ pub use stage::{SecretId, SecretStage};
 
 use crate::files::{self, TlsError};
 use crate::private_file::{create_private_file, replace_private_file};
+use crate::terms::ring_provider;
 use crate::text::decode_text;
 
 /// The CA keys and backup keys of a cluster. Whoever has the secret can act as any member or client.
@@ -212,7 +213,7 @@ impl Generation {
 
 fn random<const N: usize>() -> Result<[u8; N], SecretError> {
     let mut bytes = [0; N];
-    let source = rustls::crypto::ring::default_provider().secure_random;
+    let source = ring_provider().secure_random;
     source
         .fill(&mut bytes)
         .map_err(|_| SecretError::generate("the system's random number generator failed"))?;
