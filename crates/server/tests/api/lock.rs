@@ -173,7 +173,9 @@ async fn a_waiter_that_goes_away_at_once_leaves_nothing() {
     }
     let calls = async |series| metric(&cluster, 0, series, &[("grpc_method", "Lock")]).await;
     eventually("the member has ended all calls", async || {
-        calls("grpc_server_handled_total").await == calls("grpc_server_started_total").await
+        let ended = calls("grpc_server_handled_total").await;
+        // The first call is that of the holder.
+        ended > 1.0 && ended == calls("grpc_server_started_total").await
     })
     .await;
     // This write is applied after those that the calls have proposed, so the check sees their keys.
