@@ -22,7 +22,7 @@ HERE = Path(__file__).parent
 RELEASED = HERE / "api.txt.xz"
 CHANGES = HERE / "api-changes.txt"
 # These crates say that what the others do not re-export may change in any release.
-INTERNAL = re.compile("quorate_(archive|auth|backup|bucket|dashboard|etcd_json|node|undo)")
+INTERNAL = re.compile("quorate_(archive|auth|backup|bucket|dashboard|etcd_json|migration|node|proxy|replicator|undo)")
 DECLARATION = re.compile(r'<pre class="rust item-decl"><code>(.*?)</code></pre>', re.DOTALL)
 MEMBER = re.compile(
     r'<section id="(?:tymethod|method|variant|impl|associated\w+)[.-][^"]*" class="(?![^"]*trait-impl)[^"]*">'

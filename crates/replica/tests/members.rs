@@ -240,7 +240,8 @@ async fn a_restart_needs_no_addresses_but_those_in_the_log() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_leader_hands_over_and_stops() {
-    let cluster = Cluster::start(3);
+    // A follower that removes itself may never learn the outcome, so the leader must not change.
+    let cluster = Cluster::start_led(3, |config| config).await;
     let leader = cluster.leader().await;
     cluster.write(leader, 1).await;
     cluster.node(leader).remove(NodeId(leader)).await.unwrap();
