@@ -89,12 +89,14 @@ def broken_links(page: Path, links: list[str]) -> Iterator[str]:
 
 
 def unpublishable_crates() -> Iterator[str]:
-    """A crate's README is shown outside the repository, and its dependencies in the workspace are released with it."""
+    """A crate's README and license are read outside the repository, and its workspace dependencies are released with it."""
     command = ["cargo", "metadata", "--no-deps", "--format-version=1"]
     packages = json.loads(subprocess.run(command, cwd=ROOT, check=True, capture_output=True).stdout)["packages"]
     for package in (package for package in packages if package["publish"] is None):
-        readme = Path(package["manifest_path"]).parent / package["readme"]
-        for link in links_in(readme):
+        folder = Path(package["manifest_path"]).parent
+        if (folder / "LICENSE").resolve() != (ROOT / "LICENSE").resolve():
+            yield f"{package['name']}: its LICENSE must be a symbolic link to the repository's"
+        for link in links_in(folder / package["readme"]):
             if not link.startswith("https://"):
                 yield f"{package['name']}: the link {link} in its README does not work on crates.io"
         for dependency in package["dependencies"]:
