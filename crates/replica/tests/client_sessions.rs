@@ -117,7 +117,8 @@ async fn a_session_lives_as_long_as_its_handle_and_no_longer() {
     };
     let cluster = start(3, limits);
     let node = &cluster.nodes[&cluster.follower().await];
-    let ttl = TimeToLive::new(Duration::from_secs(2));
+    // Longer than a busy machine delays a sign of life.
+    let ttl = TimeToLive::new(Duration::from_secs(5));
     let session = eventually("the first session is opened", || async {
         match node.open_session_for(ttl).await {
             Ok(session) => Some(session),
@@ -137,7 +138,7 @@ async fn a_session_lives_as_long_as_its_handle_and_no_longer() {
     })
     .await;
     // Far longer than it lives without a sign of life.
-    tokio::time::sleep(Duration::from_secs(6)).await;
+    tokio::time::sleep(Duration::from_secs(15)).await;
     assert_eq!(session.propose(1).await, Ok(1));
     drop(session);
     let second = eventually("there is room for another", || async {

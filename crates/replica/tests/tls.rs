@@ -8,6 +8,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use common::line::{Line, hello, inquiry};
 use common::{Cluster, TIMEOUT, assert_says, count_in_log, logged, small_snapshots, until};
@@ -306,8 +307,12 @@ async fn write_without_the_third(cluster: &Cluster, value: u64) {
         holds(1).await && holds(2).await
     })
     .await;
+    tokio::time::sleep(TIME_TO_REPLICATE).await;
     assert!(!holds(3).await, "node 3 still hears of what is written");
 }
+
+/// Longer than a connected node lags behind the others. A slow machine can hide such a bug, but cannot fail a test.
+const TIME_TO_REPLICATE: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_end_when_the_certificate_is_revoked_that_they_began_with() {

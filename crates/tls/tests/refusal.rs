@@ -22,6 +22,7 @@ async fn refused_client_is_identified_only_with_its_key() {
     let client = Authority::new("other").issue(directory.path(), "client", &Leaf::named("alice"));
     let acceptor = Acceptor::open(server.clone(), &Clients::CertifiedBy(ca_file.clone()), &[]).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    #[allow(deprecated, reason = "the code under test uses ring too")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
     roots

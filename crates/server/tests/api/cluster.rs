@@ -280,7 +280,7 @@ async fn writes_go_on_without_the_leader() {
 
 #[tokio::test]
 async fn leadership_is_handed_over_on_request() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_led(3).await;
     let leader = cluster.leader().await;
     let mut client = cluster.client(leader);
     let target = (leader + 1) % 3;

@@ -10,7 +10,7 @@ use crate::harness::{Cluster, alarm, check_error, check_text, put, until};
 
 #[tokio::test]
 async fn the_status_has_what_etcdctl_shows() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_led(3).await;
     cluster.client(0).put("a", "1").await;
     let leader = cluster.leader().await;
     let mut leaders = Vec::new();
@@ -182,7 +182,7 @@ async fn defragmentation_has_nothing_to_do_and_no_header() {
 
 #[tokio::test]
 async fn leadership_moves_from_the_leader_only_and_to_members_only() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_led(3).await;
     let leader = cluster.leader().await;
     check_error(
         cluster.client(leader).move_leader(404).await,

@@ -133,7 +133,7 @@ async fn the_bytes_of_messages_are_those_on_the_wire() {
 
 #[tokio::test]
 async fn what_alerts_ask_for_is_told_of_each_member() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_led(3).await;
     let leader = cluster.leader().await;
     cluster.client(leader).put("a", "1").await;
     let mut leaders = 0.0;
@@ -251,7 +251,7 @@ fn listed(docs: &str) -> Listed {
 
 #[tokio::test]
 async fn the_docs_list_what_there_is() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_led(3).await;
     let leader = cluster.leader().await;
     let mut client = cluster.client(leader);
     work(&mut client).await;

@@ -180,7 +180,7 @@ async fn cluster_with_its_own_data_keeps_serving_and_says_so() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_hosts_the_replicator_if_the_leader_lacks_the_flag() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_led(3).await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
     Replicator::start(&mut cluster, follower).await;

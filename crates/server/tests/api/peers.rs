@@ -49,7 +49,7 @@ async fn each_member_measures_its_way_to_each_other() {
 
 #[tokio::test]
 async fn a_member_that_is_gone_is_missed_and_comes_back() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_led(3).await;
     let leader = cluster.leader().await;
     let (gone, ids) = ((leader + 1) % 3, [0, 1, 2].map(|member| id(&cluster, member)));
     let pair = [("Local", ids[leader].as_str()), ("Remote", ids[gone].as_str())];

@@ -197,8 +197,8 @@ async fn a_member_that_was_left_behind_lifts_its_alarm() {
         cluster.client(0).raise_alarm(member_id, AlarmType::Nospace).await;
     })
     .await;
-    // It looks once a second.
-    tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
+    // It looks once a second, which leaves no trace. A slow machine can hide a bug here, but cannot fail the test.
+    tokio::time::sleep(Duration::from_millis(1500)).await;
     cluster.restart(0).await;
     cluster.restart(1).await;
     wait_until_it_is_lifted(&mut cluster.client(0)).await;

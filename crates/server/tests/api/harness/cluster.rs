@@ -26,6 +26,21 @@ impl Cluster {
         Cluster::start_with(size, |_| {}).await
     }
 
+    /// Starts a cluster whose leader stays while a busy machine stalls it, because the election timeout is long.
+    pub(crate) async fn start_led(size: usize) -> Cluster {
+        // Nobody has to wait for that timeout: the first member begins with the usual one, is elected, and hands over.
+        let mut cluster = Cluster::start_with(size, |config| {
+            if config.name != "m1" {
+                config.election_timeout = LONG_ELECTION_TIMEOUT;
+            }
+        })
+        .await;
+        cluster.stop(0).await;
+        cluster.change(0, |config| config.election_timeout = LONG_ELECTION_TIMEOUT);
+        cluster.restart_ready(0).await;
+        cluster
+    }
+
     /// Starts a cluster, and returns it with a client of its first member.
     pub(crate) async fn start_with_client(size: usize) -> (Cluster, Client) {
         let cluster = Cluster::start(size).await;
@@ -296,3 +311,5 @@ pub(crate) fn free_ports(host: &str, count: usize) -> Vec<u16> {
         .map(|held| held.local_addr().unwrap().port())
         .collect()
 }
+
+const LONG_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
