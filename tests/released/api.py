@@ -21,7 +21,7 @@ from pathlib import Path
 HERE = Path(__file__).parent
 RELEASED = HERE / "api.txt.xz"
 CHANGES = HERE / "api-changes.txt"
-# These crates say that what the others do not re-export may change in any release.
+# These crates declare their API unstable. Their items are compared only where another crate re-exports them.
 INTERNAL = re.compile("quorate_(archive|auth|backup|bucket|dashboard|etcd_json|migration|node|proxy|replicator|undo)")
 DECLARATION = re.compile(r'<pre class="rust item-decl"><code>(.*?)</code></pre>', re.DOTALL)
 MEMBER = re.compile(
