@@ -117,7 +117,9 @@ impl Follower {
             self.leader = None;
             note_following(core, None);
         }
-        if self.leader.is_none() && core.is_removed() {
+        // A committed entry that waits to be handed out may still tell the outcome of a change.
+        let has_seen_all_commits = core.log.handed_index() >= core.log.commit_index();
+        if self.leader.is_none() && core.is_removed() && has_seen_all_commits {
             core.requests.on_removed_without_leader();
         }
         self.campaign_if_due(core)
