@@ -1,11 +1,14 @@
 """`quorate status` and the other diagnostic tools, with TLS and authentication enabled."""
 
 import base64
+import fcntl
 import json
 import re
 import shlex
 import shutil
+import signal
 import socket
+import subprocess
 import time
 from pathlib import Path
 from typing import Any
@@ -150,6 +153,31 @@ def test_hung_backup_store_does_not_delay_the_answer(deployment: Deployment, mon
         bundle = deployment.folder / "bundle.json"
         assert "backup could not be examined" in deployment.status(a, "--bundle", bundle).text
         assert "planted" not in bundle.read_text()
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(("has_settings", "code"), [(True, UNAVAILABLE), (False, FAILED)])
+def test_slow_local_files_are_awaited(deployment: Deployment, has_settings: bool, code: int) -> None:
+    (a,) = deployment.bootstrap("a", managed=False)
+    a.stop()
+    if not has_settings:
+        (a.data / "SETTINGS").unlink()
+    command = [deployment.binary, "status", "--data-dir", a.data, "-w", "json"]
+
+    with next(a.data.glob("wal/*.wal")).open("rb+") as file:
+        # The lease blocks other processes that open the file. The kernel then sends a signal that is ignored by default.
+        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        with subprocess.Popen(
+            command, env=deployment.variables(), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+        ) as process:
+            notice = process.stderr.readline()
+            fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+            output, _ = process.communicate()
+
+    assert notice == "Still reading the local member's files.\n"
+    assert process.returncode == code
+    assert column(json.loads(output), "state") == ["stopped"]
 
 
 def test_stopped_directory_is_read_but_not_changed(deployment: Deployment) -> None:

@@ -1,6 +1,7 @@
 //! Asks the members what they know, through the peer port or the client port.
 
 use super::Options;
+use super::deadline::{Deadline, SLOW_DISK, wait_for_disk};
 use super::view::View;
 use crate::local_member::{self, InvalidClusterFile, LocalMember, UnknownSettings};
 use crate::privileges::write_as_operator;
@@ -16,6 +17,7 @@ use quorate_wal::{Disk, OsDisk};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -65,12 +67,12 @@ impl Evidence {
 }
 
 pub(super) async fn collect(options: &Options) -> anyhow::Result<Evidence> {
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = &mut Deadline::start();
     let flags = options.local.clone();
     let found = if options.client_flag.is_some() {
         Ok(None)
     } else {
-        read_disk(deadline, move || flags.search()).await
+        deadline.read_disk(move || flags.search()).await
     };
 
     let mut evidence = match found {
@@ -93,7 +95,7 @@ pub(super) async fn collect(options: &Options) -> anyhow::Result<Evidence> {
 async fn through_found_member(
     member: LocalMember,
     options: &Options,
-    deadline: Instant,
+    deadline: &mut Deadline,
 ) -> anyhow::Result<Evidence> {
     if let Err(other) = check_selected(&member, options, deadline).await? {
         let remote = through_client_port(options, deadline).await;
@@ -126,18 +128,20 @@ async fn through_found_member(
 async fn check_selected(
     member: &LocalMember,
     options: &Options,
-    deadline: Instant,
+    deadline: &mut Deadline,
 ) -> anyhow::Result<Result<(), OtherCluster>> {
     let member = member.clone();
     let flags = options.local.clone();
-    read_disk(deadline, move || Ok(flags.check_selected(&member))).await
+    deadline
+        .read_disk(move || Ok(flags.check_selected(&member)))
+        .await
 }
 
 /// Collects what is available although the search for the local member has failed with `error`.
 async fn without_settings(
     error: anyhow::Error,
     options: &Options,
-    deadline: Instant,
+    deadline: &mut Deadline,
 ) -> anyhow::Result<Evidence> {
     if let Some(invalid) = error.downcast_ref::<InvalidClusterFile>()
         && let Some(evidence) = through_serving_member(invalid.clone(), options, deadline).await
@@ -146,7 +150,7 @@ async fn without_settings(
     }
     if let Some(flag) = options.local.given() {
         let unknown: UnknownSettings = error.downcast()?;
-        let evidence = read_disk(deadline, move || of_directory(unknown)).await?;
+        let evidence = deadline.read_disk(move || of_directory(unknown)).await?;
         return Ok(Evidence {
             selected_by: flag,
             ..evidence
@@ -167,10 +171,11 @@ async fn without_settings(
 async fn through_serving_member(
     invalid: InvalidClusterFile,
     options: &Options,
-    deadline: Instant,
+    deadline: &mut Deadline,
 ) -> Option<Evidence> {
     let note = format!("Correct the cluster file, because this member cannot restart with it: {invalid}");
-    let member = read_disk(deadline, move || Ok(invalid.partial_member()))
+    let member = deadline
+        .read_disk(move || Ok(invalid.partial_member()))
         .await
         .ok()??;
     check_selected(&member, options, deadline).await.ok()?.ok()?;
@@ -191,16 +196,17 @@ async fn through_serving_member(
     Some(evidence)
 }
 
-async fn through_peer_port(local: LocalMember, deadline: Instant) -> anyhow::Result<Evidence> {
-    let client = read_disk(deadline, {
+async fn through_peer_port(local: LocalMember, deadline: &mut Deadline) -> anyhow::Result<Evidence> {
+    let client = deadline.read_disk({
         let local = local.clone();
         move || Ok(local.recovery_client())
     });
     let client = client.await?;
     let listed = client.peers.values().map(|peer| &peer.address);
+    let mut pending_survey = pin!(client.survey());
     let (survey, views) = tokio::join!(
-        timeout_at(deadline, client.survey()),
-        query(&client, listed, deadline)
+        timeout_at(deadline.instant(), &mut pending_survey),
+        query(&client, listed, deadline.instant())
     );
 
     let mut evidence = Evidence {
@@ -208,7 +214,16 @@ async fn through_peer_port(local: LocalMember, deadline: Instant) -> anyhow::Res
         views: views?,
         ..Evidence::default()
     };
-    match survey.context(SLOW_DISK).and_then(|survey| Ok(survey?)) {
+    let survey = if survey.is_err() && evidence.views.is_empty() {
+        // No member has answered, so the local data is the only evidence. The backup is examined afterwards.
+        let survey = wait_for_disk(pending_survey).await;
+        *deadline = Deadline::start();
+        survey
+    } else {
+        survey.context(SLOW_DISK)
+    };
+    let deadline = deadline.instant();
+    match survey.and_then(|survey| Ok(survey?)) {
         Ok(survey) => evidence.survey = survey,
         Err(error) if evidence.views.is_empty() => return Err(error),
         Err(error) => evidence
@@ -317,9 +332,9 @@ fn unparsable(source: &str) -> String {
     )
 }
 
-async fn through_client_port(options: &Options, deadline: Instant) -> anyhow::Result<Evidence> {
+async fn through_client_port(options: &Options, deadline: &mut Deadline) -> anyhow::Result<Evidence> {
     let (flags, selected_by) = client_flags(options, deadline).await?;
-    let remaining = deadline.saturating_duration_since(Instant::now());
+    let remaining = deadline.instant().saturating_duration_since(Instant::now());
     let runtime = Handle::current();
     // The search for a local member may have switched to its user, who cannot read the operator's credentials.
     let ask = move || write_as_operator(|| runtime.block_on(diagnosis::ask(&flags, remaining)));
@@ -366,7 +381,10 @@ async fn through_client_port(options: &Options, deadline: Instant) -> anyhow::Re
 }
 
 /// Returns the settings of the client, and the flag or variable that has supplied its endpoints.
-async fn client_flags(options: &Options, deadline: Instant) -> anyhow::Result<(ClusterFlags, &'static str)> {
+async fn client_flags(
+    options: &Options,
+    deadline: &mut Deadline,
+) -> anyhow::Result<(ClusterFlags, &'static str)> {
     let selected_by = match options.client_flag {
         Some("--credentials") if selection::named_endpoints().is_some() => Some(selection::ENDPOINTS),
         flag => flag.or_else(selection::client_variable),
@@ -375,7 +393,7 @@ async fn client_flags(options: &Options, deadline: Instant) -> anyhow::Result<(C
         && let Some(file) = selection::named_cluster_file()
     {
         let read = move || write_as_operator(|| ClusterFlags::with_cluster_file(&file));
-        let flags = read_disk(deadline, read).await.context(selection::CLUSTER_FILE)?;
+        let flags = deadline.read_disk(read).await.context(selection::CLUSTER_FILE)?;
         return Ok((flags, selection::CLUSTER_FILE));
     }
     Ok((options.cluster.clone(), selected_by.unwrap_or("default")))
@@ -417,18 +435,5 @@ fn read_report(path: &Path) -> anyhow::Result<MemberReport> {
     Ok(report)
 }
 
-async fn read_disk<T: Send + 'static>(
-    deadline: Instant,
-    read: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
-) -> anyhow::Result<T> {
-    timeout_at(deadline, spawn_blocking(read))
-        .await
-        .context(SLOW_DISK)??
-}
-
-/// Leaves time to start the process and print the result within 3 seconds.
-const TIMEOUT: Duration = Duration::from_millis(2500);
 /// Reserved for asking the named endpoints, in case the local directory is left over from another cluster.
 const FALLBACK_TIME: Duration = Duration::from_millis(500);
-const SLOW_DISK: &str = "timed out reading the local member's files; check its disk and CPU load, or run \
-    `quorate recover --dry-run`, which waits longer";

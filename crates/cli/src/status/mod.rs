@@ -8,6 +8,7 @@
 //! - Every request has a deadline, and whatever has not answered by then is reported as unreachable.
 
 mod bundle;
+mod deadline;
 mod evidence;
 mod members;
 mod problems;

@@ -1,0 +1,52 @@
+//! Limits how long `quorate status` waits.
+//!
+//! Members and backup stores share one short deadline, because a missing answer is itself a finding. The local member's
+//! files get more time, because the command may have nothing to report without them.
+
+use crate::output;
+use anyhow::Context;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout};
+
+/// The time until which the command waits for other processes.
+pub(super) struct Deadline(Instant);
+
+impl Deadline {
+    pub(super) fn start() -> Self {
+        Self(Instant::now() + TIMEOUT)
+    }
+
+    pub(super) fn instant(&self) -> Instant {
+        self.0
+    }
+
+    /// Runs `read` on its own thread, and postpones the deadline by the time that it took. Otherwise, a slow disk
+    /// would make healthy members look unreachable.
+    pub(super) async fn read_disk<T: Send + 'static>(
+        &mut self,
+        read: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+    ) -> anyhow::Result<T> {
+        let started = Instant::now();
+        let mut read = spawn_blocking(read);
+        let result = match timeout(TIMEOUT, &mut read).await {
+            Ok(result) => result,
+            Err(_) => wait_for_disk(read).await?,
+        };
+        self.0 += started.elapsed();
+        result?
+    }
+}
+
+/// Keeps waiting for a read of local files that has taken longer than the deadline, and tells the operator why.
+pub(super) async fn wait_for_disk<T>(read: impl Future<Output = T>) -> anyhow::Result<T> {
+    output::print_to_stderr("Still reading the local member's files.");
+    timeout(DISK_TIMEOUT, read).await.context(SLOW_DISK)
+}
+
+/// Leaves time to start the process and print the result within 3 seconds.
+const TIMEOUT: Duration = Duration::from_millis(2500);
+/// Enough to verify several gigabytes. It is bounded, because a failed disk may never answer.
+const DISK_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const SLOW_DISK: &str = "timed out reading the local member's files; check its disk and CPU load, or run \
+    `quorate recover --dry-run`, which waits longer";
