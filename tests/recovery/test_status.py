@@ -155,29 +155,50 @@ def test_hung_backup_store_does_not_delay_the_answer(deployment: Deployment, mon
         assert "planted" not in bundle.read_text()
 
 
-@pytest.mark.quick
-@pytest.mark.parametrize(("has_settings", "code"), [(True, UNAVAILABLE), (False, FAILED)])
-def test_slow_local_files_are_awaited(deployment: Deployment, has_settings: bool, code: int) -> None:
-    (a,) = deployment.bootstrap("a", managed=False)
-    a.stop()
-    if not has_settings:
-        (a.data / "SETTINGS").unlink()
-    command = [deployment.binary, "status", "--data-dir", a.data, "-w", "json"]
-
-    with next(a.data.glob("wal/*.wal")).open("rb+") as file:
+def status_with_slow_log(deployment: Deployment, node: Node, meanwhile=lambda: None) -> tuple[int, Json]:
+    """Blocks the stopped member's log until `quorate status` has exceeded its deadline and `meanwhile` has returned."""
+    command = [deployment.binary, "status", "--data-dir", node.data, "-w", "json"]
+    with next(node.data.glob("wal/*.wal")).open("rb+") as file:
         # The lease blocks other processes that open the file. The kernel then sends a signal that is ignored by default.
         fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
         fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
         with subprocess.Popen(
             command, env=deployment.variables(), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         ) as process:
-            notice = process.stderr.readline()
+            assert process.stderr.readline() == "Still examining the member's data.\n"
+            meanwhile()
             fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_UNLCK)
             output, _ = process.communicate()
+    return process.returncode, json.loads(output)
 
-    assert notice == "Still reading the local member's files.\n"
-    assert process.returncode == code
-    assert column(json.loads(output), "state") == ["stopped"]
+
+@pytest.mark.quick
+def test_slow_local_files_are_awaited(deployment: Deployment) -> None:
+    deployment.flags += ["--backup-url", (deployment.folder / "backup").as_uri()]
+    (deployment.folder / "backup").mkdir()
+    (a,) = deployment.bootstrap("a", managed=False)
+    a.stop()
+    code, status = status_with_slow_log(deployment, a)
+    assert (code, column(status, "state")) == (UNAVAILABLE, ["stopped"])
+    assert "could not be examined" not in json.dumps(status)
+
+    (a.data / "SETTINGS").unlink()
+    code, status = status_with_slow_log(deployment, a)
+    assert (code, column(status, "state")) == (FAILED, ["stopped"])
+
+
+def test_outage_that_ends_during_a_slow_read_is_not_reported(deployment: Deployment) -> None:
+    a, b, c = deployment.bootstrap()
+    a.stop()
+    b.stop()
+    wait_for_status(deployment, c, UNAVAILABLE)
+
+    def restore_quorum() -> None:
+        deployment.start(b)
+        wait_for_status(deployment, b, DEGRADED)
+
+    code, status = status_with_slow_log(deployment, a, restore_quorum)
+    assert (code, status["accepts_writes"]) == (DEGRADED, True)
 
 
 def test_stopped_directory_is_read_but_not_changed(deployment: Deployment) -> None:

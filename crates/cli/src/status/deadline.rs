@@ -30,17 +30,18 @@ impl Deadline {
         let started = Instant::now();
         let mut read = spawn_blocking(read);
         let result = match timeout(TIMEOUT, &mut read).await {
-            Ok(result) => result,
-            Err(_) => wait_for_disk(read).await?,
+            Ok(result) => Ok(result),
+            Err(_) => wait_for_disk(read).await,
         };
+        // After a failure, the caller needs the time to try the client port.
         self.0 += started.elapsed();
-        result?
+        result??
     }
 }
 
-/// Keeps waiting for a read of local files that has taken longer than the deadline, and tells the operator why.
+/// Keeps waiting for a read of local files that has exceeded the deadline, and tells the operator.
 pub(super) async fn wait_for_disk<T>(read: impl Future<Output = T>) -> anyhow::Result<T> {
-    output::print_to_stderr("Still reading the local member's files.");
+    output::print_to_stderr("Still examining the member's data.");
     timeout(DISK_TIMEOUT, read).await.context(SLOW_DISK)
 }
 

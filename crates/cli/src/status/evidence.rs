@@ -6,7 +6,7 @@ use super::view::View;
 use crate::local_member::{self, InvalidClusterFile, LocalMember, UnknownSettings};
 use crate::privileges::write_as_operator;
 use crate::selection::{self, OtherCluster};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures::future::join_all;
 use quorate::archive::ArchiveConfig;
@@ -202,28 +202,15 @@ async fn through_peer_port(local: LocalMember, deadline: &mut Deadline) -> anyho
         move || Ok(local.recovery_client())
     });
     let client = client.await?;
-    let listed = client.peers.values().map(|peer| &peer.address);
-    let mut pending_survey = pin!(client.survey());
-    let (survey, views) = tokio::join!(
-        timeout_at(deadline.instant(), &mut pending_survey),
-        query(&client, listed, deadline.instant())
-    );
+    let (survey, views) = survey_and_query(&client, deadline).await?;
+    let deadline = deadline.instant();
 
     let mut evidence = Evidence {
         examined_from: local.to_string(),
-        views: views?,
+        views,
         ..Evidence::default()
     };
-    let survey = if survey.is_err() && evidence.views.is_empty() {
-        // No member has answered, so the local data is the only evidence. The backup is examined afterwards.
-        let survey = wait_for_disk(pending_survey).await;
-        *deadline = Deadline::start();
-        survey
-    } else {
-        survey.context(SLOW_DISK)
-    };
-    let deadline = deadline.instant();
-    match survey.and_then(|survey| Ok(survey?)) {
+    match survey {
         Ok(survey) => evidence.survey = survey,
         Err(error) if evidence.views.is_empty() => return Err(error),
         Err(error) => evidence
@@ -240,10 +227,9 @@ async fn through_peer_port(local: LocalMember, deadline: &mut Deadline) -> anyho
     let discovered = reached.filter(|address| client.peers.values().all(|peer| peer.address != **address));
     evidence.views.extend(query(&client, discovered, deadline).await?);
 
-    let has_leader = survey
-        .reports
-        .values()
-        .any(|report| report.activity == Activity::Serving);
+    let is_serving = |report: &MemberReport| report.activity == Activity::Serving;
+    let has_leader =
+        survey.reports.values().any(is_serving) || evidence.views.iter().any(View::accepts_writes);
     if !has_leader {
         examine_outage(&mut evidence, &local, deadline).await;
     } else if let Some(backup) = local.options.backup.clone() {
@@ -254,6 +240,33 @@ async fn through_peer_port(local: LocalMember, deadline: &mut Deadline) -> anyho
     }
     evidence.local = Some(local);
     Ok(evidence)
+}
+
+/// Returns the survey and the views of the listed members. If the views suffice, the survey may have timed out.
+async fn survey_and_query(
+    client: &recovery::LocalMember,
+    deadline: &mut Deadline,
+) -> anyhow::Result<(anyhow::Result<Survey>, Vec<View>)> {
+    let listed = || client.peers.values().map(|peer| &peer.address);
+    let mut pending_survey = pin!(async { anyhow::Ok(client.survey().await?) });
+    let (survey, views) = tokio::join!(
+        timeout_at(deadline.instant(), &mut pending_survey),
+        query(client, listed(), deadline.instant())
+    );
+    let views = views?;
+    if survey.is_ok() || views.iter().any(View::accepts_writes) {
+        return Ok((survey.context(SLOW_DISK).flatten(), views));
+    }
+
+    // The advice for an outage depends on the local data.
+    let mut survey = wait_for_disk(pending_survey).await.flatten();
+    // The outage may have ended during the wait, which makes the survey outdated.
+    let views = query(client, listed(), Deadline::start().instant()).await?;
+    if views.iter().any(View::accepts_writes) {
+        survey = Err(anyhow!("a leader was elected while the data was being read"));
+    }
+    *deadline = Deadline::start();
+    Ok((survey, views))
 }
 
 /// Examines the backup and the client ports concurrently, because either can use up the remaining time.
