@@ -424,12 +424,10 @@ step_build_releases() {
     done
 }
 
-# Releases share their dependencies. Cargo would also take the crates of one release for those of another.
-forget_built_release() { rm -rf "$target"/releases/debug/.fingerprint/quorate*; }
-
 build_earlier() {
     mkdir -p "$scratch/$1" && git archive "$1" | tar -x -C "$scratch/$1" || return
-    forget_built_release
+    # Releases share their dependencies. Cargo would also take the crates of one release for those of another.
+    rm -rf "$target"/releases/debug/.fingerprint/quorate*
     CARGO_TARGET_DIR="$target/releases" CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
         cargo build --quiet --manifest-path "$scratch/$1/Cargo.toml" -p quorate-cli --bin quorate &&
         mv "$target/releases/debug/quorate" "$scratch/$1"
@@ -453,12 +451,8 @@ step_mixed() {
         --old-quorate="$scratch/${releases[-1]}/quorate"
 }
 
-# `cargo install --git` works.
-step_installation() {
-    # It builds beside the earlier releases, which have nearly the same dependencies.
-    forget_built_release
-    mkdir -p "$target/releases" && check "installed from the repository" timeout 900 tests/e2e/install.sh "$target/releases"
-}
+# The binary runs the quickstart after `cargo install`, both from the repository's URL and from the packaged crates.
+step_installation() { needs curl && check "installation" timeout 2400 tests/e2e/install.sh; }
 
 # An example service builds from the crates as they would be published.
 step_service() {

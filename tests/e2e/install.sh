@@ -1,25 +1,93 @@
 #!/usr/bin/env bash
-# Installs the program from this repository, as a stranger would from its address:
+# Installs the binary in both ways that need no checkout, and follows the quickstart with each installation:
+# from the URL of this repository, and from the crates as they would be published.
 #
-#   tests/e2e/install.sh TARGET       where to build
-#
-# What is not committed is left out.
+# The installation from the repository does not include uncommitted changes.
 set -uo pipefail
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/../.." || exit
 # shellcheck source=tests/e2e/lib.sh
 . tests/e2e/lib.sh
-target=$(realpath "$1")
+checkout=$PWD
+version=$(cargo pkgid -p quorate-cli | sed 's/.*@//')
 # Both attempts must install the same commit, even if HEAD moves in between.
 commit=$(git rev-parse HEAD)
+# Each run has its own loopback address, so concurrent runs do not share a cluster.
+host=127.82.$(($$ / 250 % 250)).$(($$ % 250 + 1))
 
-install() {
-    CARGO_NET_RETRY=0 cargo install --quiet --debug --locked --git "file://$PWD" --rev "$commit" \
-        --root "$scratch/root" --target-dir "$target" "$@" quorate-cli
+# install NAME CARGO-ARGUMENT...: installs into $scratch/NAME. Cargo runs outside the checkout, away from its settings.
+install() (
+    cd "$scratch" || exit
+    CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 CARGO_NET_RETRY=0 \
+        cargo install --quiet --debug --locked --root "$scratch/$1" --target-dir "$scratch/build" "${@:2}" quorate-cli
+)
+
+install_from_repository() {
+    local arguments=(repository --git "file://$checkout" --rev "$commit")
+    # Without a network the first call only clones the repository. The second then has all that it needs.
+    install "${arguments[@]}" 2>"$scratch/first.err" || install "${arguments[@]}" --offline ||
+        { cat "$scratch/first.err" >&2 && false; }
 }
 
-# Without a network the first call only clones the repository. The second then has all that it needs.
-install 2>"$scratch/first.err" || install --offline || { cat "$scratch/first.err" >&2 && false; }
-check "the program is installed" 0 $?
-version=$(cargo pkgid -p quorate-cli | sed 's/.*@//')
-check "the installed program runs" "quorate $version" "$("$scratch/root/bin/quorate" --version)"
+# A directory with the packaged crates and their dependencies takes the place of crates.io.
+install_from_packages() {
+    local registry=$scratch/registry crate checksum
+    cargo vendor --quiet --locked --respect-source-config "$registry" >/dev/null || return
+    cargo package --quiet --locked --no-verify --allow-dirty --target-dir "$scratch/packaged" || return
+    for crate in "$scratch"/packaged/package/*.crate; do
+        tar -xzf "$crate" -C "$registry" || return
+        checksum=$(sha256sum "$crate" | cut -d' ' -f1)
+        echo "{\"files\": {}, \"package\": \"$checksum\"}" >"$registry/$(basename "$crate" .crate)/.cargo-checksum.json"
+    done
+    install packages --config 'source.crates-io.replace-with="packaged"' --config "source.packaged.directory=\"$registry\""
+}
+
+# Uses the first member, unless $port names another one.
+ctl() { "$quorate" ctl --endpoints "$host:${port:-2379}" --dial-timeout 60s --command-timeout 60s "$@" 2>&1; }
+
+start_cluster() {
+    launch cluster "$quorate" dev --listen-client "$host:2379"
+    await 1 grep -c 'development cluster is ready' "$scratch/cluster"
+    check_like "the cluster starts" 'development cluster is ready' "$(cat "$scratch"/cluster{,.err})"
+}
+
+# follow_quickstart NAME: runs the commands of docs/1-start/quickstart.md with the installation in $scratch/NAME.
+follow_quickstart() {
+    local quorate=$scratch/$1/bin/quorate lease
+    local first_values=$'config/color\nblue\nconfig/size\nlarge' changes=$'PUT\nconfig/color\ngreen\nDELETE\nconfig/size'
+    cd "$scratch/$1" || return
+    check "$1: the version" "quorate $version" "$("$quorate" --version)"
+    check_like "$1: the manual is built in" "Start a local cluster" "$("$quorate" docs quickstart)"
+
+    start_cluster
+    check "$1: three members are healthy" 3 "$(ctl endpoint health --cluster | grep -c ' is healthy')"
+    check "$1: two writes" $'OK\nOK' "$(ctl put config/color blue && ctl put config/size large)"
+    check "$1: the second member has them" "$first_values" "$(port=22379 ctl get --prefix config/)"
+
+    # The revision makes the watch see both changes, however late it starts.
+    launch watch "$quorate" ctl watch --prefix config/ --rev 4 --endpoints "$host:2379" --dial-timeout 60s
+    check "$1: an update and a deletion" $'OK\n1' "$(ctl put config/color green && ctl del config/size)"
+    await "$changes" cat "$scratch/watch"
+    check "$1: the watch prints them" "$changes" "$(cat "$scratch/watch")"
+    finish watch TERM
+    check "$1: an earlier revision" "$first_values" "$(ctl get --prefix config/ --rev 3)"
+
+    lease=$(ctl lease grant 600 | cut -d' ' -f2)
+    check "$1: a key with a lease" OK "$(ctl put services/web 10.0.0.7:8080 --lease "$lease")"
+    check "$1: revoking deletes the key" "lease $lease revoked" "$(ctl lease revoke "$lease" && ctl get services/web)"
+    check_like "$1: the dashboard is built in" "<title>Quorate" \
+        "$(curl --silent --compressed --max-time 60 --noproxy '*' "http://$host:2379/dashboard/")"
+
+    finish cluster TERM
+    check "$1: the cluster stops" 0 $?
+    start_cluster
+    check "$1: the keys survive a restart" green "$(ctl get config/color --print-value-only)"
+    finish cluster TERM
+    cd "$checkout" || return
+}
+
+for source in repository packages; do
+    "install_from_$source"
+    check "$source: the binary is installed" 0 $?
+    [ ! -x "$scratch/$source/bin/quorate" ] || follow_quickstart "$source"
+done
 summary
