@@ -47,7 +47,7 @@ pub(super) async fn wait_for_disk<T>(read: impl Future<Output = T>) -> anyhow::R
 
 /// Leaves time to start the process and print the result within 3 seconds.
 const TIMEOUT: Duration = Duration::from_millis(2500);
-/// Enough to verify several gigabytes. It is bounded, because a failed disk may never answer.
+/// The wait is bounded, because a failed disk may never answer.
 const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const SLOW_DISK: &str = "timed out reading the local member's files; check its disk and CPU load, or run \
     `quorate recover --dry-run`, which waits longer";
