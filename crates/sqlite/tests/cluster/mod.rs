@@ -62,10 +62,16 @@ fn endless_query_is_interrupted_when_its_caller_leaves_or_the_node_stops() {
         let (started, has_started) = mpsc::channel();
         let finished = finished.clone();
         let query: Query = Box::new(move |db| {
-            started.send(()).unwrap();
+            // The first row shows that the statement is running. The search for a second row never ends.
             let endless =
-                "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n";
-            dump::rows(db, endless).inspect_err(|error| finished.send(error.sqlite_error_code()).unwrap())
+                "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT 1 FROM n) SELECT i FROM n WHERE i = 0";
+            let mut statement = db.prepare(endless)?;
+            let mut rows = statement.query([])?;
+            assert!(rows.next()?.is_some());
+            started.send(()).unwrap();
+            let error = rows.next().unwrap_err();
+            finished.send(error.sqlite_error_code()).unwrap();
+            Err(error)
         });
         let node = node.clone();
         let deadline = tokio::time::Instant::now() + 10 * TIMEOUT;
