@@ -166,8 +166,14 @@ def status_with_slow_log(deployment: Deployment, node: Node, meanwhile=lambda: N
             command, env=deployment.variables(), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         ) as process:
             assert process.stderr.readline() == "Still examining the member's data.\n"
-            meanwhile()
-            fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+            # A stopped process cannot give up on the read, however long `meanwhile` takes.
+            process.send_signal(signal.SIGSTOP)
+            try:
+                meanwhile()
+            finally:
+                # Closing the file releases the lease, unless the kernel has already broken it.
+                file.close()
+                process.send_signal(signal.SIGCONT)
             output, _ = process.communicate()
     return process.returncode, json.loads(output)
 
@@ -185,6 +191,24 @@ def test_slow_local_files_are_awaited(deployment: Deployment) -> None:
     (a.data / "SETTINGS").unlink()
     code, status = status_with_slow_log(deployment, a)
     assert (code, column(status, "state")) == (FAILED, ["stopped"])
+
+
+@pytest.mark.parametrize(("role", "names"), [("witness", "abc"), ("standby", "abcd")])
+def test_slow_local_files_are_awaited_on_witnesses_and_standbys(deployment: Deployment, role: str, names: str) -> None:
+    nodes = [deployment.add(name) for name in names]
+    local = nodes[-1]
+    local.is_witness = role == "witness"
+    local.is_standby = role == "standby"
+    deployment.write_file(nodes)
+    deployment.start_all()
+    deployment.settle()
+    for node in nodes[1:]:
+        node.kill()
+    wait_for_status(deployment, nodes[0], UNAVAILABLE)
+
+    code, status = status_with_slow_log(deployment, local)
+    states = {member["name"]: member["state"] for member in status["members"]}
+    assert (code, states[local.name]) == (UNAVAILABLE, "stopped")
 
 
 def test_outage_that_ends_during_a_slow_read_is_not_reported(deployment: Deployment) -> None:

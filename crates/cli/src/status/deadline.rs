@@ -51,3 +51,52 @@ const TIMEOUT: Duration = Duration::from_millis(2500);
 const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const SLOW_DISK: &str = "timed out reading the local member's files; check its disk and CPU load, or run \
     `quorate recover --dry-run`, which waits longer";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use anyhow::anyhow;
+    use futures::poll;
+    use std::future::pending;
+    use std::pin::pin;
+    use std::sync::mpsc;
+    use tokio::time::advance;
+
+    /// Runs a read that returns `result` after `duration` on the paused clock.
+    async fn slow_read(
+        deadline: &mut Deadline,
+        duration: Duration,
+        result: anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let (finish, finished) = mpsc::channel();
+        let mut read = pin!(deadline.read_disk(move || finished.recv()?));
+        assert!(poll!(&mut read).is_pending());
+        advance(duration).await;
+        assert!(poll!(&mut read).is_pending());
+        finish.send(result).expect("the read is waiting");
+        read.await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_read_leaves_the_members_their_full_timeout() {
+        let mut deadline = Deadline::start();
+        assert!(slow_read(&mut deadline, 2 * TIMEOUT, Ok(())).await.is_ok());
+        assert_eq!(deadline.instant() - Instant::now(), TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_read_also_postpones_the_deadline() {
+        let mut deadline = Deadline::start();
+        let failure = Err(anyhow!("I/O error"));
+        assert!(slow_read(&mut deadline, TIMEOUT / 2, failure).await.is_err());
+        assert_eq!(deadline.instant() - Instant::now(), TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hung_read_times_out() {
+        let started = Instant::now();
+        let error = wait_for_disk(pending::<()>()).await.expect_err("the read hangs");
+        assert_eq!(error.to_string(), SLOW_DISK);
+        assert_eq!(started.elapsed(), DISK_TIMEOUT);
+    }
+}
