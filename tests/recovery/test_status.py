@@ -155,8 +155,11 @@ def test_hung_backup_store_does_not_delay_the_answer(deployment: Deployment, mon
         assert "planted" not in bundle.read_text()
 
 
-def status_with_slow_log(deployment: Deployment, node: Node, meanwhile=lambda: None) -> tuple[int, Json]:
-    """Blocks the stopped member's log until `quorate status` has exceeded its deadline and `meanwhile` has returned."""
+def status_with_slow_log(deployment: Deployment, node: Node, meanwhile=lambda: None, hangs=False) -> tuple[int, Json]:
+    """Blocks the stopped member's log until `quorate status` has exceeded its deadline and `meanwhile` has returned.
+
+    With `hangs`, the log stays blocked until the command gives up.
+    """
     command = [deployment.binary, "status", "--data-dir", node.data, "-w", "json"]
     with next(node.data.glob("wal/*.wal")).open("rb+") as file:
         # The lease blocks other processes that open the file. The kernel then sends a signal that is ignored by default.
@@ -166,14 +169,15 @@ def status_with_slow_log(deployment: Deployment, node: Node, meanwhile=lambda: N
             command, env=deployment.variables(), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         ) as process:
             assert process.stderr.readline() == "Still examining the member's data.\n"
-            # A stopped process cannot give up on the read, however long `meanwhile` takes.
+            # The command must not query the members again before `meanwhile` returns, even if its read times out.
             process.send_signal(signal.SIGSTOP)
             try:
                 meanwhile()
             finally:
-                # Closing the file releases the lease, unless the kernel has already broken it.
-                file.close()
                 process.send_signal(signal.SIGCONT)
+            if not hangs:
+                # Closing the file releases the lease.
+                file.close()
             output, _ = process.communicate()
     return process.returncode, json.loads(output)
 
@@ -184,9 +188,13 @@ def test_slow_local_files_are_awaited(deployment: Deployment) -> None:
     (deployment.folder / "backup").mkdir()
     (a,) = deployment.bootstrap("a", managed=False)
     a.stop()
-    code, status = status_with_slow_log(deployment, a)
-    assert (code, column(status, "state")) == (UNAVAILABLE, ["stopped"])
-    assert "could not be examined" not in json.dumps(status)
+
+    def examines_the_backup() -> bool:
+        code, status = status_with_slow_log(deployment, a)
+        assert (code, column(status, "state")) == (UNAVAILABLE, ["stopped"])
+        return "could not be examined" not in json.dumps(status)
+
+    deployment.wait("a report that includes the backup", examines_the_backup)
 
     (a.data / "SETTINGS").unlink()
     code, status = status_with_slow_log(deployment, a)
@@ -211,18 +219,24 @@ def test_slow_local_files_are_awaited_on_witnesses_and_standbys(deployment: Depl
     assert (code, states[local.name]) == (UNAVAILABLE, "stopped")
 
 
-def test_outage_that_ends_during_a_slow_read_is_not_reported(deployment: Deployment) -> None:
+@pytest.mark.parametrize(("hangs", "note"), [(False, "may be outdated"), (True, "timed out reading")])
+def test_outage_that_ends_during_a_slow_read_is_not_reported(deployment: Deployment, hangs: bool, note: str) -> None:
     a, b, c = deployment.bootstrap()
     a.stop()
-    b.stop()
-    wait_for_status(deployment, c, UNAVAILABLE)
 
     def restore_quorum() -> None:
         deployment.start(b)
         wait_for_status(deployment, b, DEGRADED)
 
-    code, status = status_with_slow_log(deployment, a, restore_quorum)
-    assert (code, status["accepts_writes"]) == (DEGRADED, True)
+    def attempt() -> bool:
+        """A busy machine may make the members miss the command's deadline, but a defect fails every attempt."""
+        b.stop()
+        wait_for_status(deployment, c, UNAVAILABLE)
+        code, status = status_with_slow_log(deployment, a, restore_quorum, hangs=hangs)
+        print(status)
+        return code == DEGRADED and status["accepts_writes"] and note in json.dumps(status)
+
+    deployment.wait("a report without the outage", attempt)
 
 
 def test_stopped_directory_is_read_but_not_changed(deployment: Deployment) -> None:

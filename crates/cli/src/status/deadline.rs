@@ -33,7 +33,7 @@ impl Deadline {
             Ok(result) => Ok(result),
             Err(_) => wait_for_disk(read).await,
         };
-        // After a failure, the caller needs the time to try the client port.
+        // A failed read also postpones the deadline, so that the caller can still try the client port.
         self.0 += started.elapsed();
         result??
     }

@@ -242,7 +242,9 @@ async fn through_peer_port(local: LocalMember, deadline: &mut Deadline) -> anyho
     Ok(evidence)
 }
 
-/// Returns the survey and the views of the listed members. If the views suffice, the survey may have timed out.
+/// Returns the survey and the views of the listed members.
+///
+/// Unless a member accepts writes, this waits for the survey beyond `deadline`, and then restarts `deadline`.
 async fn survey_and_query(
     client: &recovery::LocalMember,
     deadline: &mut Deadline,
@@ -262,8 +264,8 @@ async fn survey_and_query(
     let mut survey = wait_for_disk(pending_survey).await.flatten();
     // The outage may have ended during the wait, which makes the survey outdated.
     let views = query(client, listed(), Deadline::start().instant()).await?;
-    if views.iter().any(View::accepts_writes) {
-        survey = Err(anyhow!("a leader was elected while the data was being read"));
+    if survey.is_ok() && views.iter().any(View::accepts_writes) {
+        survey = Err(anyhow!("it took so long to read that it may be outdated"));
     }
     *deadline = Deadline::start();
     Ok((survey, views))
