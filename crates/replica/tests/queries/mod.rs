@@ -166,10 +166,20 @@ async fn a_query_does_not_start_after_its_caller_has_left() {
 #[tokio::test]
 async fn the_deadline_cancels_a_query_whose_future_is_not_polled() {
     let (node, gate) = start_alone(|_| {});
-    let deadline = Instant::now() + Duration::from_millis(500);
-    let mut read = Box::pin(node.query_until(Query::SlowBackground, Consistency::Local, deadline));
-    submit(&mut read).await;
-    tokio::time::sleep_until(deadline).await;
+    assert_eq!(node.read(Query::Quick).await, Ok(0));
+    let mut timeout = Duration::from_millis(500);
+    let read = loop {
+        let deadline = Instant::now() + timeout;
+        let mut read = Box::pin(node.query_until(Query::SlowBackground, Consistency::Local, deadline));
+        submit(&mut read).await;
+        tokio::time::sleep_until(deadline).await;
+        if gate.count() > 0 {
+            break read;
+        }
+        // On a busy machine, the deadline can pass before the query starts.
+        timeout *= 2;
+        assert!(timeout < TIMEOUT, "the query has never started");
+    };
     gate.all_cancelled().await;
     gate.open();
     assert_eq!(read.await, Err(ReadError::TimedOut));

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::{Counter, Gate, Node, Query, setup, start_alone};
-use crate::common::{TIMEOUT, eventually, local_config};
+use crate::common::{TIMEOUT, eventually, local_config, until};
 
 async fn serve(node: &Node) -> String {
     let address = node.serve_clients(ClientPort::new("127.0.0.1:0")).await;
@@ -118,7 +118,8 @@ async fn a_lost_connection_cancels_a_running_query_and_the_client_fails_over() {
     gate.reached_by(1).await;
     freeze.send(()).unwrap();
     gate.reached_by(2).await;
-    assert!(gate.arrivals.lock()[0].is_cancelled());
+    let is_cancelled = async || gate.arrivals.lock()[0].is_cancelled();
+    until("the first query is cancelled", is_cancelled).await;
     gate.open();
     assert_eq!(read.await.unwrap(), Ok(0));
 }
