@@ -205,7 +205,9 @@ step_healing() { build_release && scenarios "managed members" 900 tests/healing 
 step_tls() { needs etcdctl:etcd-client openssl && build_release && script tls; }
 
 # A cluster from `quorate init` starts, rejects unauthorized clients and bad input, and rotates its secret.
-step_secure() { needs ip:iproute2 && build_release && scenarios "secure clusters" 600 tests/secure -m quick -n 6; }
+step_secure() {
+    needs ip:iproute2 faketime && build_release && scenarios "secure clusters" 600 tests/secure -m quick -n 6
+}
 
 # All scenarios of secure clusters: etcd's clients, renewal, recovery, and the move from plaintext.
 step_secure_all() {
