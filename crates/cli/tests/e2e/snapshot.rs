@@ -49,7 +49,7 @@ async fn three_nodes_come_back_from_one_file_after_all_was_lost() -> anyhow::Res
     let mut cluster = started(3, "").await?;
     everything(&cluster, 0).await?;
     let bench = format!(
-        "bench put --total 500 --key-space 60 --endpoints {}",
+        "bench put --total 500 --clients 25 --key-space 60 --endpoints {}",
         cluster.endpoint(0)
     );
     run(&mut quorate(&bench))?;
