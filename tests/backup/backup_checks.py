@@ -79,6 +79,24 @@ def assert_backup_rejected(cluster: BackedCluster, *words: str) -> None:
     assert not changed, f"a cluster that reports {words} has changed {changed}"
 
 
+def assert_start_refused(cluster: BackedCluster, reason: str) -> None:
+    """Checks that each member exits with the reason."""
+    for node in cluster.listed:
+        cluster.start(node)
+        assert node.wait_for_exit() == 1
+        assert_output(cluster, node.log(), reason)
+
+
+def assert_new_cluster_rejected(cluster: BackedCluster) -> None:
+    """Checks that empty members neither bootstrap next to an existing backup, nor write to it if it is added later."""
+    assert_start_refused(cluster, "the continuous backup contains a cluster")
+    url, cluster.url = cluster.url, None
+    cluster.start_and_back_up()
+    cluster.kill_all()
+    cluster.url = url
+    assert_backup_rejected(cluster, "its own backup location")
+
+
 def assert_members_wait(cluster: BackedCluster, reason: str) -> None:
     """Starts the members, checks that one gives the reason and that none serves clients, and kills them."""
 

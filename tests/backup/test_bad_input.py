@@ -8,6 +8,7 @@ from backed import BackedCluster, make_key, run
 from backup_checks import (
     assert_backup_rejected,
     assert_command_fails,
+    assert_new_cluster_rejected,
     assert_restore_fails,
 )
 from backup_scenario import Scenario
@@ -82,10 +83,10 @@ def test_unrelated_cluster_cannot_write_to_backup(scenario: Scenario) -> None:
     back_up_and_stop(cluster)
     other = scenario.new_cluster(cluster.store)
     other.write_file([other.add("a")])
-    assert_backup_rejected(other, "its own backup location")
+    assert_new_cluster_rejected(other)
     for node in cluster.listed:
         node.destroy()
-    assert_backup_rejected(cluster, "its own backup location")
+    assert_new_cluster_rejected(cluster)
 
 
 @with_stores(ALL_STORES, quick="directory")
@@ -105,7 +106,13 @@ def test_stale_copy_of_cluster_cannot_write_to_backup(scenario: Scenario) -> Non
             (node.folder / "swapped").rename(node.folder / "other")
 
     swap()
-    assert_backup_rejected(cluster, "its own backup location")
+    before = cluster.store.contents()
+    cluster.start_all()
+    for node in nodes:
+        cluster.wait(f"{node.name} to wait", lambda node=node: "the continuous backup has writes" in node.log())
+        assert node.probe("/readyz")[0] == 503
+    cluster.kill_all()
+    assert cluster.store.contents() == before
     swap()
     cluster.start_all()
     back_up_and_stop(cluster)

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from backed import BackedCluster, run, succeed
 from backup_checks import (
-    assert_backup_rejected,
     assert_command_fails,
     assert_members_wait,
+    assert_new_cluster_rejected,
     assert_reports,
     require_program,
 )
@@ -107,7 +107,7 @@ def test_backup_works_without_hard_links(scenario: Scenario, cache: str) -> None
     rotate_leader_and_restore(cluster, written_in_place=store.path)
     other = scenario.new_cluster(store)
     other.enlist("a")
-    assert_backup_rejected(other, "its own backup location")
+    assert_new_cluster_rejected(other)
 
 
 def mount(scenario: Scenario, cache: str) -> Path:

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import signal
 from pathlib import Path
 
 from backup_checks import (
@@ -9,6 +10,7 @@ from backup_checks import (
     assert_output,
     assert_reports,
     assert_restore_fails,
+    assert_start_refused,
     restore_and_start,
 )
 from backup_scenario import Scenario
@@ -104,6 +106,7 @@ def test_successor_retention_keeps_previous_lineage(scenario: Scenario) -> None:
         new.kill_all()
         new.start_all()
     new.kill_all()
+    assert_start_refused(old, "has replaced this member's cluster")
     changed = before.items() - old.store.contents().items()
     assert not changed, f"the successor has deleted or changed {[name for name, _ in changed]}"
     assert old.spans()[0] == (1, 1, last), f"the first lineage is no longer whole: {old.spans()}"
@@ -149,18 +152,18 @@ def test_rolling_upgrade_continues_lineage(scenario: Scenario, old_binary: Path)
 
 @with_stores(ALL_STORES, quick="directory")
 def test_diverged_clusters_keep_separate_lineages(scenario: Scenario) -> None:
-    """The original cluster returns after a restored one has replaced it. A restore then requires --lineage."""
+    """The original cluster resumes after a restored one has replaced it. A restore then requires --lineage."""
     old = scenario.new_cluster()
     (node,) = old.bootstrap("a", *scenario.quick_heartbeats())
     revision = old.put("old")
     old.wait_for_backup()
-    old.kill_all()
+    node.freeze()
     new = scenario.new_cluster(old.store)
     new.write_file([new.add("a")])
     restore_and_start(new)
     new.put("new")
     new.wait_for_backup(lineage=2)
-    old.start_all()
+    node.send(signal.SIGCONT)
     old.put("old again")
     old.wait_for_backup(lineage=3)
     new.put("new again")

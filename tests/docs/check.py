@@ -38,7 +38,7 @@ HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 FIGURE = re.compile(r"(?<![\w.,])\d[\d.,]* (?:[mµ]?s|seconds|bytes|[KMG]i?B|times|%)(?!\w)")
 HEADLINE_TABLE = re.compile(r"^\| Measure \|.*\n(?:\|.*\n)+", re.MULTILINE)
 PAGE_IN_SOURCE = r"docs/([0-9a-z-]+/)*[0-9A-Za-z-]+\.md(#[0-9a-z-]+)?"
-VERSION = re.compile(r"const (?:FORMAT\w*|VERSION): u\d+ = (\d+);")
+VERSION = re.compile(r"(?:const (?:FORMAT\w*|VERSION): u\d+ =|    format:) (\d+)[;,]")
 
 
 def prose(page: Path) -> str:

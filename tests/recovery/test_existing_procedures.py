@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 from deployment import Deployment
-from launcher import Node
+from launcher import Node, encode
 
 RECOVER_LINE = re.compile(r"`(recover \w+ [0-9a-f]{16} \d+@\d+)`")
 BOTH_KINDS = pytest.mark.parametrize(
@@ -410,7 +410,7 @@ def test_restored_member_sees_the_data_of_a_waiting_peer(
 
 
 def roll_back_all_volumes(deployment: Deployment) -> None:
-    """Restarts the members on copies that lack writes which the backup has."""
+    """Stops the members, and gives them copies that lack writes which the backup has."""
     nodes = deployment.listed
     deployment.kill_all()
     for node in nodes:
@@ -420,12 +420,13 @@ def roll_back_all_volumes(deployment: Deployment) -> None:
     deployment.kill_all()
     for node in nodes:
         mount(node)
-    deployment.start_all()
 
 
-def test_managed_members_that_are_all_behind_the_backup_do_not_serve(deployment: Deployment) -> None:
-    nodes = deployment.bootstrap(backup=True)
+@BOTH_KINDS
+def test_members_that_are_all_behind_the_backup_do_not_serve(deployment: Deployment, managed: bool) -> None:
+    nodes = deployment.bootstrap(managed=managed, backup=True)
     roll_back_all_volumes(deployment)
+    deployment.start_all()
     for node in nodes:
         wait_for_refusal(deployment, node, "the continuous backup has writes")
     assert "quorate recover" in deployment.status(nodes[0], code=4).text
@@ -451,7 +452,9 @@ def test_standby_does_not_release_a_voter_that_is_behind_the_backup(deployment: 
     deployment.start(standby)
     deployment.wait("the standby", lambda: "opened data directory" in standby.log())
     deployment.start(voter)
-    wait_for_refusal(deployment, voter, "the continuous backup has writes")
+    # The standby remembers a later start of the voter, and refuses it.
+    wait_for_refusal(deployment, voter, "has corrupt or outdated data")
+    assert "became leader" not in voter.log()
 
     deployment.expect_new_cluster()
     deployment.recover(voter, "--yes")
@@ -486,7 +489,7 @@ def test_member_behind_the_backup_starts_with_an_up_to_date_peer(deployment: Dep
     deployment.wait_for_backup(deployment.write(a))
     deployment.kill_all()
     deployment.start(c)
-    wait_for_refusal(deployment, c, "Start the other members")
+    wait_for_refusal(deployment, c, "Start any stopped members")
     deployment.start(a)
     deployment.write(c)
     deployment.start(b)
@@ -514,15 +517,32 @@ def test_newest_of_staggered_copies_wins_the_election(deployment: Deployment) ->
     deployment.verify()
 
 
-def test_rollback_of_unmanaged_members_is_reported_and_repaired_from_the_backup(deployment: Deployment) -> None:
-    nodes = deployment.bootstrap(managed=False, backup=True)
+@BOTH_KINDS
+def test_rollback_that_is_proven_late_stays_reported(deployment: Deployment, managed: bool) -> None:
+    deployment.flags += ["--snapshot-count", "20"]
+    nodes = deployment.bootstrap(managed=managed, backup=True)
     roll_back_all_volumes(deployment)
+    unmounted = deployment.backup_directory.rename(deployment.folder / "unmounted")
+    objects = {path.relative_to(unmounted) for path in unmounted.rglob("*")}
+    deployment.start_all()
     deployment.settle()
+    unmounted.rename(deployment.backup_directory)
 
-    deployment.wait(
-        "the advice",
-        lambda: "quorate recover --keep backup" in deployment.status(nodes[0]).text,
-    )
+    def wait_for_report() -> None:
+        deployment.wait("the finding", lambda: any(has_finding(node, "rolled_back") for node in nodes))
+        deployment.wait_for_output("quorate recover --keep backup", "status", "--data-dir", nodes[0].data)
+
+    wait_for_report()
+    # The log grows past the end of the backup, so its length no longer shows the rollback.
+    for _ in range(100):
+        deployment.call(nodes[0], "kv/put", {"key": encode("after-the-rollback")})
+    deployment.kill_all()
+    deployment.start_all()
+    deployment.settle()
+    wait_for_report()
+    backup = deployment.backup_directory
+    assert {path.relative_to(backup) for path in backup.rglob("*")} == objects
+
     assert "--keep backup" in deployment.recover(nodes[0], "--yes", code=4).text
     deployment.expect_new_cluster()
     deployment.recover(nodes[0], "--keep", "backup", "--yes")

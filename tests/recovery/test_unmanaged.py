@@ -70,12 +70,16 @@ def test_total_loss(deployment: Deployment) -> None:
     a, b, c = deployment.bootstrap(managed=False, backup=True)
     for node in (a, b, c):
         node.destroy()
-    # Without a members file, empty members bootstrap an empty cluster.
-    deployment.start_all()
-    deployment.settle()
+    for node in (a, b, c):
+        deployment.start(node)
+        assert node.wait_for_exit() == 1
+        assert "the continuous backup contains a cluster" in node.log()
+        assert "quorate recover" in node.log()
+        assert not (node.data / "IDENTITY").exists()
 
     deployment.expect_new_cluster()
-    deployment.recover(b, "--keep", "backup", "--yes")
+    deployment.recover(b, "--yes")
+    deployment.start_all()
     restart_and_verify(deployment)
 
 
@@ -139,7 +143,8 @@ def test_empty_members_join_the_recovered_cluster(deployment: Deployment) -> Non
 
 
 @pytest.mark.parametrize("cluster_id", ["same", "different"])
-def test_wiped_member_that_lists_only_itself_stops(deployment: Deployment, cluster_id: str) -> None:
+@pytest.mark.parametrize("peers", ["running", "stopped"])
+def test_wiped_member_that_lists_only_itself_stops(deployment: Deployment, cluster_id: str, peers: str) -> None:
     # kubeadm starts with one member, which derives the same IDs again after losing its data.
     a, *others = deployment.bootstrap("a" if cluster_id == "same" else "abc", managed=False)
     a.flags += ["--initial-cluster", f"a={a.peer_url}"]
@@ -152,16 +157,29 @@ def test_wiped_member_that_lists_only_itself_stops(deployment: Deployment, clust
     deployment.write(a)
 
     a.destroy()
+    if peers == "stopped":
+        # No peer objects, so the member elects itself.
+        deployment.kill_all()
+        deployment.start(a)
+        deployment.wait("a leader", lambda: "ready to serve client requests" in a.log())
+        for node in deployment.listed[1:]:
+            deployment.start(node)
+        assert a.wait_for_exit() == 1
     for _ in range(2):
         deployment.start(a)
         assert a.wait_for_exit() == 1
         assert "has bootstrapped a separate cluster" in a.log()
+        assert peers == "stopped" or "became leader" not in a.log()
         assert "quorate recover" in a.log()
     deployment.write(deployment.listed[1])
 
-    deployment.status(a, code=5)
-    deployment.recover(a, "--yes", code=4)
-    deployment.recover(a, "--keep", "b", "--yes")
+    if peers == "running":
+        deployment.status(a, code=3)
+        deployment.recover(a, "--yes")
+    else:
+        deployment.status(a, code=5)
+        deployment.recover(a, "--yes", code=4)
+        deployment.recover(a, "--keep", "b", "--yes")
     deployment.start(a)
     restart_and_verify(deployment)
     assert (a.data / "set-aside/1/IDENTITY").exists()

@@ -35,6 +35,27 @@ def test_rotation_under_load_invalidates_old_credentials(secure: SecureCluster, 
     secure.verify()
 
 
+def test_machines_that_are_rolled_back_to_before_a_rotation_do_not_serve(secure: SecureCluster) -> None:
+    nodes = secure.bootstrap(backup=True)
+    secure.wait_for_backup(secure.write(nodes[0]))
+    secure.kill_all()
+    images = [shutil.copytree(node.folder, secure.folder / f"image-{node.name}") for node in nodes]
+    secure.start_all()
+    secure.settle()
+    rotate(secure)
+    retire(secure)
+    secure.wait_for_backup(secure.write(nodes[0]))
+
+    secure.kill_all()
+    for node, image in zip(nodes, images, strict=True):
+        shutil.rmtree(node.folder)
+        image.rename(node.folder)
+    secure.start_all()
+    for node in nodes:
+        secure.wait(f"{node.name} to wait", lambda node=node: "newer encryption key" in node.log())
+        assert node.probe("/readyz")[0] != 200
+
+
 def test_member_with_retired_secret_is_rejected(secure: SecureCluster) -> None:
     _, _, c = secure.bootstrap()
     old = shutil.copy(secure.file, secure.home / "old.conf")

@@ -33,6 +33,7 @@ use quorate_wal::locks::Mutex;
 use crate::agreement::BackupSettings;
 use crate::archive::Archive;
 use crate::error::ArchiveError;
+use crate::names::Lineage;
 use crate::objects::Point;
 use crate::policy::Policy;
 use crate::timeline::Timeline;
@@ -104,6 +105,7 @@ impl Archiver {
         // Progress saved for another URL would report writes as safe that this location has never received.
         let saved = Archived::read(disk).filter(|saved| saved.url_checksum == url_checksum);
         let first_seen_end = saved.as_ref().and_then(|saved| saved.first_seen_end);
+        let diverged = saved.as_ref().and_then(|saved| saved.diverged_lineage);
         let timeline = saved.map(Timeline::from).unwrap_or_default();
         // This file only grants permission to take over another cluster's backup, so ignoring a read error is safe.
         let predecessor = Predecessor::read(disk).ok().flatten();
@@ -116,6 +118,7 @@ impl Archiver {
         };
         let mut tracker = Tracker::new(setup.url.clone(), settings, timeline, predecessor);
         tracker.note_first_seen_end(first_seen_end);
+        tracker.diverged = diverged.map(Lineage);
         Self {
             tracker: Mutex::new(tracker),
             setup,

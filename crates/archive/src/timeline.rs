@@ -193,6 +193,7 @@ impl Timeline {
             current: self.current_at,
             points: self.points.iter().map(encode_point).collect(),
             first_seen_end: None,
+            diverged_lineage: None,
         }
     }
 }

@@ -15,9 +15,12 @@ use quorate_raft::{NodeId, RoleKind, Status};
 use quorate_wal::Disk;
 
 use crate::codec::frame::{self, ClusterId, Hello};
-use crate::codec::{Incarnation, Introduction, Origin, Refusal, StartRecord, StreamKind, Welcome};
+use crate::codec::{
+    Incarnation, Inquiry, Introduction, MemberContext, Origin, Refusal, StartRecord, StreamKind, Welcome,
+};
 use crate::founding::{Founding, OriginError};
 use crate::roster::Roster;
+use crate::startup::Hold;
 use crate::storage::{
     AtAddress, Identity, KnownPeers, OldCopy, PeerStarts, ProgressFile, StorageError, Unproven,
 };
@@ -42,6 +45,8 @@ pub struct Admission {
     pub first_election: FirstElection,
     /// Whether this node may be a member of another cluster that has lost its data.
     pub lone_bootstrap: LoneBootstrap,
+    /// The reason why this node does not serve its data, until it has had a leader.
+    pub hold: Option<Hold>,
     /// True if the last status had a leader.
     has_leader: bool,
 }
@@ -121,6 +126,7 @@ impl Admission {
             relatives: Relatives::open(disk.as_ref(), identity.cluster),
             first_election: FirstElection::default(),
             lone_bootstrap: LoneBootstrap::new(progress.start()),
+            hold: None,
             has_leader: false,
         })
     }
@@ -151,6 +157,7 @@ impl Admission {
         roster: &Roster,
         found: Option<AtAddress>,
     ) -> Result<Welcome, Objection> {
+        self.lone_bootstrap.on_call();
         self.check_direction(hello).map_err(|mismatch| {
             Objection::Misdirected(Refusal {
                 recovered: self.relatives.has_replaced(hello.cluster),
@@ -213,6 +220,30 @@ impl Admission {
         self.meet(peer, welcome.incarnation, welcome.start)
     }
 
+    /// Answers an inquiry with the members, and with the ID of the one that has the given address.
+    pub fn introduce(&mut self, inquiry: &Inquiry, roster: &Roster) -> Introduction {
+        let members = roster.configuration();
+        let is_there = |node: &NodeId| {
+            let context = MemberContext::of(&members.info(*node));
+            context.addresses.contains(&inquiry.address)
+        };
+        let node = members.members().into_iter().find(is_there);
+        if let Some(rival) = inquiry.rival {
+            self.relatives.on_reported_by(ClusterId(rival));
+        }
+        Introduction {
+            cluster: self.identity.cluster,
+            node,
+            members: members.as_ref().clone(),
+            was_here: match node {
+                Some(node) => self.known.has_seen(node),
+                None => self.may_have_removed(&inquiry.address, roster),
+            },
+            provenance: Some(self.relatives.provenance().encode()),
+            start: self.start.map(|start| (self.identity.node, start.name())),
+        }
+    }
+
     /// Notes that a peer refuses this node as a removed member. True once most of the other voters do. This node then stops.
     pub fn on_removed(&mut self, peer: NodeId, roster: &Roster) -> bool {
         self.removed_by.insert(peer);
@@ -247,8 +278,7 @@ impl Admission {
 
     /// True if `address` is that of a member from before a recovery, and a member has been removed since. The addresses
     /// of removed members are not recorded, so it may have been this one.
-    #[must_use]
-    pub fn may_have_removed(&self, address: &str, roster: &Roster) -> bool {
+    fn may_have_removed(&self, address: &str, roster: &Roster) -> bool {
         let is_former_member = self.relatives.provenance().ancestry.peers.contains(address);
         is_former_member && self.known.nodes().iter().any(|node| !roster.admits(*node))
     }
@@ -264,6 +294,7 @@ impl Admission {
         self.has_leader = status.leader.is_some();
         if self.has_leader {
             self.first_election.on_leader();
+            self.hold = None;
         }
         self.relatives.note_status(status);
         if status.role != RoleKind::Leader {

@@ -1,10 +1,11 @@
-//! Deprecated methods that earlier releases made public.
+//! Deprecated items that earlier releases made public.
 
 use std::sync::Arc;
 
 use crate::application::supervisor::Notices;
 use crate::apply::{Applier, Respond};
 use crate::contract::Machine;
+use crate::startup::Start;
 
 impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// The notices of the machine's supervisor. `None` if it has none.
@@ -12,4 +13,11 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     pub fn notices(&mut self) -> Option<Arc<Notices>> {
         self.supervisor().and_then(Notices::of)
     }
+}
+
+impl Start {
+    /// Deprecated alias for [`Self::Bootstrap`].
+    #[deprecated(since = "0.2.0", note = "renamed to `Bootstrap`")]
+    #[allow(non_upper_case_globals)]
+    pub const Found: Self = Self::Bootstrap;
 }

@@ -289,6 +289,11 @@ impl<P: Ports> Driver<P> {
         self.ready = ready;
     }
 
+    /// Ends the core's [election hold](Node::with_election_hold).
+    pub fn end_election_hold(&mut self) {
+        self.node.end_election_hold();
+    }
+
     /// The state of the core.
     #[must_use]
     pub fn status(&self) -> Status {

@@ -54,6 +54,7 @@
 //! | | [`storage`] | The data directory: identity, Raft log and snapshots |
 //! | | [`saver`], [`maintenance`] | Background work on snapshots and segment files |
 //! | Peers | [`roster`], [`founding`], [`admission`] | The known peers, and the checks of their handshakes |
+//! | | [`startup`] | Whether a data directory may start, and as which member |
 //! | | [`link`] | Which messages may overtake log entries on a connection |
 //! | | [`transfer`] | Sending snapshots, and fetching replacements for corrupt data |
 //! | Execution | [`apply`], [`replay`] | Applying committed entries, in a running member and offline |
@@ -96,6 +97,7 @@ pub mod recovery;
 pub mod replay;
 pub mod roster;
 pub mod saver;
+pub mod startup;
 pub mod storage;
 pub mod succession;
 pub mod timeouts;

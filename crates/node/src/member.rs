@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use quorate_raft::{Config, ConfigError, EntryId, Index, MemberKind, Node, Stored};
+use quorate_raft::{Config, ConfigError, ElectionHold, EntryId, Index, MemberKind, Node, Stored};
 use quorate_wal::Disk;
 
 use crate::admission::Admission;
@@ -15,6 +15,7 @@ use crate::contract::Machine;
 use crate::embedded_store::{ClaimError, claim};
 use crate::founding::{Founders, Founding};
 use crate::saver::Saver;
+use crate::startup::Hold;
 use crate::storage::{Allowance, Damage, LogHold, Opened, SpaceManager, Storage, StorageError};
 use crate::transfer::Receiver;
 
@@ -55,6 +56,11 @@ pub struct Settings {
     pub allowance: Option<Allowance>,
     /// The entries that a continuous backup still needs.
     pub hold: Option<LogHold>,
+    /// The evidence of outdated data that the member's [`Startup`](crate::startup::Startup) has found.
+    pub startup_hold: Option<Hold>,
+    /// True if the node may have lost its data while former peers still dial its address. The owner must then end the
+    /// election hold when [`LoneBootstrap::end_wait`](crate::succession::LoneBootstrap::end_wait) says so.
+    pub may_have_former_peers: bool,
 }
 
 impl Settings {
@@ -71,6 +77,8 @@ impl Settings {
             snapshots: SnapshotPolicy::default(),
             allowance: None,
             hold: None,
+            startup_hold: None,
+            may_have_former_peers: false,
         }
     }
 }
@@ -156,14 +164,25 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
             reconciliation: settings.reconciles.then_some(Reconciliation { node: id, last }),
         });
 
-        let node =
-            Node::restarted(settings.core, stored, opened.committed)?.with_unique_commands(M::is_unique);
+        let is_alone = stored.snapshot.configuration.members().into_iter().eq([id]);
+        let waits_for_claim = settings.may_have_former_peers && is_alone && last == Index::ZERO;
+        let election_hold = match settings.startup_hold {
+            Some(hold) => Some(hold.on_elections()),
+            None => waits_for_claim.then_some(ElectionHold::NoCampaign),
+        };
+        let node = Node::restarted(settings.core, stored, opened.committed)?
+            .with_unique_commands(M::is_unique)
+            .with_election_hold(election_hold);
         let space_manager = |allowance| {
             SpaceManager::new(storage.reader(), storage.snapshots(), allowance).with_hold(settings.hold)
         };
         let progress = storage.progress_file();
         let mut admission = Admission::open(&disk, &settings.directory, opened.identity, &progress)?;
         admission.founding = founding.transpose()?.unwrap_or_default();
+        admission.hold = settings.startup_hold;
+        if waits_for_claim && admission.hold.is_none() {
+            admission.lone_bootstrap.begin_wait();
+        }
         Ok(Self {
             node: if settings.learns_timeout {
                 node.with_learned_timeout()

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_raft::{Configuration, EntryId, Index, MemberKind, NodeId, Term};
 
+use crate::codec::Incarnation;
 use crate::codec::frame::ClusterId;
 use crate::storage::SET_ASIDE;
 use crate::storage::ancestry::Ancestry;
@@ -40,6 +41,9 @@ pub struct Data {
     pub required_bytes: u64,
     /// For a continuous backup, the time that its last upload records, since the Unix epoch.
     pub current_at: Option<Duration>,
+    /// For a continuous backup, the random IDs of the data directories that its last upload records.
+    #[doc(hidden)]
+    pub directories: Vec<Incarnation>,
 }
 
 /// What a copy can be used for.

@@ -11,6 +11,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::candidate::deferral::Deferral;
+use crate::candidate::hold::ElectionHold;
 use crate::candidate::silence_timeout::SilenceTimeout;
 use crate::entry::{Entry, Payload};
 use crate::event::Event;
@@ -59,6 +60,8 @@ pub(crate) struct Core {
     pub(crate) silence_timeout: Option<SilenceTimeout>,
     /// The wait while another node campaigns with this node's pre-vote.
     pub(crate) deferral: Deferral,
+    /// The restriction on elections from before this node had a leader.
+    pub(crate) election_hold: Option<ElectionHold>,
     /// The leader that this node has lost, until that one or another leader is heard of. If this node is elected,
     /// witnesses are not kept waiting for it. Always `None` in a group without witnesses.
     pub(crate) lost_leader: Option<NodeId>,
@@ -128,6 +131,7 @@ impl Core {
             without_space: BTreeSet::new(),
             silence_timeout: None,
             deferral: Deferral::Unused,
+            election_hold: None,
             lost_leader: None,
             refused: None,
             told,
@@ -223,6 +227,7 @@ impl Core {
         let me = self.id();
         self.config.kind == MemberKind::Full
             && !self.disk_is_stalled()
+            && self.hold_allows_campaign()
             && self
                 .log
                 .live_configurations()
@@ -259,7 +264,7 @@ impl Core {
     /// Paper §5.4.1: true if a log that ends with `last` has all committed entries, as far as this node can
     /// tell. A log that ends before this node's commit index has lost some, whatever its last term.
     pub(crate) fn is_up_to_date(&self, last: EntryId) -> bool {
-        last >= self.log.last() && last.index >= self.log.commit_index()
+        last >= self.log.last() && last.index >= self.log.commit_index() && self.hold_allows_log(last)
     }
 
     /// Notes that the leader of this term lacks entries that are committed here.

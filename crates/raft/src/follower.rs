@@ -425,6 +425,7 @@ impl Follower {
         }
         core.promise.make(leader);
         core.deferral = Deferral::Unused;
+        core.election_hold = None;
         self.restart_election_timeout(core);
         true
     }

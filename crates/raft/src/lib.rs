@@ -164,6 +164,7 @@ pub mod snapshot;
 pub mod status;
 pub mod types;
 
+pub use candidate::hold::ElectionHold;
 pub use entry::{Entry, LogSlice, Payload, SliceError};
 pub use event::{Event, StepDown};
 pub use io::{

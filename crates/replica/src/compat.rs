@@ -13,7 +13,7 @@ use crate::backup::{Backup, BackupError, Entries};
 use crate::storage::{SEGMENTS_DIR, StorageError, failed, owner, remove_segments};
 use crate::{
     Client, ClientConfig, ClientError, Config, Large, LargeStateMachine, Machine, Replica,
-    ReplicaWithSessions, SessionLimits, Start, StartError, StateMachine, Values,
+    ReplicaWithSessions, SessionLimits, StartError, StateMachine, Values,
 };
 
 /// Prepares a stopped node's data directory for a downgrade to a release that does not support segment files.
@@ -48,13 +48,6 @@ impl<M: Machine> Replica<M> {
     pub async fn hand_over(&self) {
         self.step_down().await;
     }
-}
-
-impl Start {
-    /// Deprecated alias for [`Self::Bootstrap`].
-    #[deprecated(since = "0.2.0", note = "renamed to `Bootstrap`")]
-    #[allow(non_upper_case_globals)]
-    pub const Found: Self = Self::Bootstrap;
 }
 
 /// Deprecated alias for [`crate::bootstrap`].

@@ -9,6 +9,8 @@ use std::time::Duration;
 pub use quorate_node::SnapshotPolicy;
 pub use quorate_node::codec::frame::ClusterId;
 use quorate_node::founding::Founders;
+use quorate_node::startup::Hold;
+pub use quorate_node::startup::Start;
 use quorate_raft::{Configuration, Delivery, Event, GroupId, MemberInfo, MemberKind, NodeId};
 pub use quorate_raft::{DriftBound, Limits};
 
@@ -162,6 +164,9 @@ pub struct Config {
     /// may be a copy from before they joined.
     #[doc(hidden)]
     pub has_listed_peers: bool,
+    /// The evidence of outdated data that the member's `Startup` has found.
+    #[doc(hidden)]
+    pub startup_hold: Option<Hold>,
     /// Set if the process takes part in recoveries.
     #[doc(hidden)]
     pub gate: Option<crate::recovery::Gate>,
@@ -169,16 +174,6 @@ pub struct Config {
     pub(crate) cluster_alias: Option<ClusterId>,
     /// See [`Config::assume_no_import`].
     pub(crate) founders: Founders,
-}
-
-/// How a node with an empty data directory starts. A node with existing data always resumes from that data.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Start {
-    /// Bootstrap a new cluster whose initial members are listed in [`Config::peers`].
-    #[default]
-    Bootstrap,
-    /// Join an existing cluster as a new member. The node waits until the leader contacts it.
-    Join,
 }
 
 /// Whether a node that has TLS enabled also uses unencrypted connections.
@@ -287,6 +282,7 @@ impl Config {
             host: Host::Library,
             is_managed: false,
             has_listed_peers: false,
+            startup_hold: None,
             gate: None,
             cluster_alias: None,
             founders: Founders::All,
@@ -337,8 +333,7 @@ impl Config {
     /// [`machine(S::default())`](Self::machine)`.start()`.
     ///
     /// # Errors
-    /// Returns an error if the configuration is invalid, the data directory cannot be used, or the peer
-    /// address is already in use.
+    /// Returns the same errors as [`Replica::start`].
     pub fn start<S: StateMachine>(self) -> Result<Replica<Typed<S>>, StartError> {
         Replica::start(self, Typed::default())
     }

@@ -8,6 +8,7 @@ mod retry;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+pub use quorate_node::startup::Conflict;
 use quorate_raft::{ConfigError, ConfigurationError, NodeId, Rejection};
 
 use crate::apply::ApplyFailure;
@@ -272,6 +273,14 @@ pub enum StartError {
         /// The cluster that it runs.
         cluster: crate::config::ClusterId,
     },
+    /// A peer or the continuous backup contradicts the data directory, which is unchanged.
+    #[error("refusing to start from {}: {conflict}. {}", directory.display(), advice(conflict))]
+    Refused {
+        /// The path to the data directory.
+        directory: PathBuf,
+        /// The evidence.
+        conflict: Conflict,
+    },
 }
 
 impl StartError {
@@ -297,7 +306,8 @@ impl StartError {
             | Self::Listen { .. }
             | Self::Tls(_)
             | Self::System(_)
-            | Self::OtherCluster { .. } => false,
+            | Self::OtherCluster { .. }
+            | Self::Refused { .. } => false,
         }
     }
 
@@ -317,8 +327,34 @@ impl StartError {
             | Self::Listen { .. }
             | Self::Tls(_)
             | Self::System(_)
-            | Self::OtherCluster { .. } => None,
+            | Self::OtherCluster { .. }
+            | Self::Refused { .. } => None,
         }
+    }
+}
+
+/// Returns the next step for an unmanaged node, which cannot take part in a [recovery](crate::recovery).
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the other conflicts concern managed members or the server"
+)]
+fn advice(conflict: &Conflict) -> &'static str {
+    match conflict {
+        Conflict::DataLost(_) => {
+            "Mount the node's volume. If its data is lost, replace it with a new node ID using `Replica::replace`. If \
+             a majority has lost its data, back up a remaining node with `Setup::backup`, and restore every node with \
+             `Config::restore`"
+        }
+        Conflict::BackupExists => {
+            "Mount the node's volume, and start the other nodes. If their data is lost too, restore every node with \
+             `Config::restore_archive`. To create an empty cluster instead, use a new backup location"
+        }
+        Conflict::PeerRestored(_) => "Mount the node's volume, or restore the same backup on this node",
+        Conflict::Succeeded(_) => {
+            "Check that the right volume is mounted. If that cluster was only a test or has been discarded, restart the \
+             nodes with a new backup location"
+        }
+        _ => "Start the member with the settings that it last used",
     }
 }
 

@@ -82,7 +82,8 @@ impl Host {
     }
 
     /// Reduces the recovery advice in a message of the `node` crate, which covers both hosts, to that for this one.
-    pub(crate) fn specialize(self, message: &str) -> String {
+    #[must_use]
+    pub fn specialize(self, message: &str) -> String {
         let advice = match self {
             Self::Library => "use `quorate::recovery`",
             Self::Server => "run `quorate recover`",

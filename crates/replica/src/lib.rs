@@ -114,13 +114,14 @@ pub mod sessions;
 #[doc(hidden)]
 pub mod storage;
 pub mod store;
+#[doc(hidden)]
+pub mod unmanaged;
 
 mod aliases;
 #[cfg(not(feature = "archive"))]
 #[path = "no_archive.rs"]
 mod archive;
 mod changes;
-mod cluster_id;
 mod compat;
 mod host;
 mod leading;
@@ -135,6 +136,8 @@ mod threads;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 mod tls;
 mod transport;
+
+use quorate_node::startup::cluster_id;
 
 pub use aliases::{
     BlockingOf, BlockingWithSessions, ChangesOf, ChangesWithSessions, MachineWithSessions, ReconfiguringOf,
@@ -198,9 +201,10 @@ pub use {compat::TlsTerms, tls::inquire_securely};
 #[doc(hidden)]
 pub use {
     compat::{SnapshotWay, found},
+    quorate_node::startup::{Introduced, Recognition},
     quorate_node::{
         Driver, DriverInput, Failure, Ports, apply, codec, driver, succession, timeouts, tuning, unanimity,
     },
     quorate_raft::{Entry, Payload},
-    transport::{InquiryError, Introduced, Recognition, find_previous_contact, inquire, recognize},
+    transport::{InquiryError, find_previous_contact, inquire, recognize},
 };

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_node::health::{BackupReport, Finding, Verdict};
-use quorate_node::managed::{Backup, BackupReader, Wanted};
+use quorate_node::managed::{Backup, Wanted};
+use quorate_node::startup::BackupReader;
 use quorate_raft::{EntryId, Index, Status};
 use quorate_wal::Disk;
 use tokio::sync::watch;
@@ -16,6 +17,7 @@ use crate::backup::BackupError;
 use crate::config::{ClusterId, Config};
 use crate::error::StartError;
 use crate::queue::Queue;
+use crate::recovery::{Lineages, Rebuild, RecoveryError, Source, Survey};
 use crate::storage::{Identity, LogHold, Storage};
 
 /// A placeholder for the continuous backup configuration when the `archive` feature is disabled. This type
@@ -24,6 +26,7 @@ use crate::storage::{Identity, LogHold, Storage};
 pub enum ArchiveConfig {}
 
 pub(crate) type Archiving = ArchiveConfig;
+pub(crate) type Catalog = ArchiveConfig;
 pub(crate) type Lookup = ArchiveConfig;
 
 impl ArchiveConfig {
@@ -58,6 +61,24 @@ impl ArchiveConfig {
         _: &Config,
         _: impl Fn() -> M,
         _: &dyn Fn(u64, u64) -> ControlFlow<()>,
+    ) -> Result<(), BackupError> {
+        match *self {}
+    }
+
+    pub(crate) fn read_lineages(&self, _: Option<u64>, _: Duration) -> Result<Lineages, RecoveryError> {
+        match *self {}
+    }
+
+    pub(crate) fn sources_for(&self, _: &Survey) -> Vec<Source> {
+        match *self {}
+    }
+
+    pub(crate) fn restore_for<M>(
+        &self,
+        _: &Rebuild,
+        _: Option<u64>,
+        _: &Config,
+        _: impl Fn() -> M,
     ) -> Result<(), BackupError> {
         match *self {}
     }

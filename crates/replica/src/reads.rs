@@ -8,6 +8,7 @@ use crate::apply::Reading;
 use crate::blocking::in_runtime;
 use crate::driver::{DriverInput, Failure};
 use crate::error::ReadError;
+use crate::host::Host;
 use crate::machine::Machine;
 use crate::replica::{Consistency, Replica, Retry, is_retryable};
 use crate::threads::{Answered, ApplyWork, Asker, NoAnswer, Read, StartClaim};
@@ -24,6 +25,14 @@ impl<M: Machine> Replica<M> {
         match deadline {
             Some(deadline) => self.wait_for_schema_until(deadline).await?,
             None => self.wait_for_schema().await?,
+        }
+        if consistency == Consistency::Local {
+            match deadline {
+                Some(deadline) => in_runtime(|| timeout_at(deadline, self.wait_while_held()))
+                    .await
+                    .map_err(|_elapsed| ReadError::TimedOut)?,
+                None => self.wait_while_held().await,
+            }
         }
         let expiry = deadline.map(Instant::into_std);
         let has_expired = || expiry.is_some_and(|expiry| expiry <= std::time::Instant::now());
@@ -48,6 +57,15 @@ impl<M: Machine> Replica<M> {
             let retry = retry.get_or_insert_with(|| Retry::new(self, deadline));
             self.wait_to_read_again(failure, retry).await?;
             query = returned;
+        }
+    }
+
+    /// Keeps an application's local reads from seeing a state that the backup or a peer may contradict. The server
+    /// needs local reads for its own diagnosis, and makes its clients wait instead.
+    pub(crate) async fn wait_while_held(&self) {
+        if self.is_held() && self.shared.host == Host::Library {
+            // An error means that the node has stopped, which the read reports.
+            let _ = self.shared.is_held.clone().wait_for(|is_held| !is_held).await;
         }
     }
 

@@ -113,11 +113,14 @@ pub struct Replica<M: Machine> {
 impl<M: Machine> Replica<M> {
     /// Starts a node. `machine` must be in its initial state.
     ///
-    /// This function blocks while it reads the data directory and restores the latest snapshot.
+    /// This function blocks while it reads the data directory and restores the latest snapshot. It also asks the
+    /// peers if the directory is empty or newly restored, and reads the continuous backup unless a peer has a leader.
+    /// Each of these few attempts takes up to five seconds.
     ///
     /// # Errors
     /// Returns an error if the configuration is invalid, the data directory cannot be used, or the peer
-    /// address is already in use.
+    /// address is already in use. Returns [`StartError::Refused`] if a peer or the backup shows that the directory has
+    /// lost data.
     pub fn start(config: Config, machine: M) -> Result<Self, StartError> {
         config.check()?;
         Self::start_at(config, machine, Backend::Directory)
@@ -282,12 +285,14 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Runs a query against this node's local state, which may be arbitrarily stale. After a restart, the
-    /// query waits until the node has replayed its Raft log.
+    /// query waits until the node has replayed its Raft log. If the continuous backup has later writes than that log,
+    /// it also waits for a leader.
     ///
     /// # Errors
     /// Returns an error if the node has stopped, the query panics, or a background query is aborted.
     pub async fn read_local(&self, query: M::Query) -> Result<M::Answer, Stopped> {
         self.wait_for_schema().await?;
+        self.wait_while_held().await;
         match self.begin_query(query, Consistency::Local, None, None).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(NoAnswer::Panicked)) => Err(Stopped::QueryPanicked),
@@ -470,6 +475,13 @@ impl<M: Machine> Replica<M> {
     #[must_use]
     pub fn apply_error(&self) -> Option<&ApplyError> {
         self.shared.stop_signal.apply_error()
+    }
+
+    /// True while there is evidence that the node's state is outdated, and it has not had a leader.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        *self.shared.is_held.borrow()
     }
 
     /// The data directory that this node has locked, wherever its path leads.

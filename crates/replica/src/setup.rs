@@ -52,8 +52,7 @@ impl<M: Machine> Setup<M> {
     /// Starts the node. This method blocks while it reads the data directory.
     ///
     /// # Errors
-    /// Returns an error if the configuration is invalid, the data directory cannot be used, or the peer
-    /// address is already in use.
+    /// Returns the same errors as [`Replica::start`].
     pub fn start(self) -> Result<Replica<M>, StartError> {
         Replica::start(self.config, self.machine)
     }

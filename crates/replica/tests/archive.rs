@@ -7,8 +7,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate::archive::{ArchiveConfig, ArchiveError, Moment, Span};
+use quorate::error::Conflict;
 use quorate::health::Cause;
-use quorate::{BackupError, Config, Large, LocalNetwork, Machine, Replica, Typed};
+use quorate::{BackupError, Config, Large, LocalNetwork, Machine, Replica, StartError, Typed};
 
 use crate::backup::{Texts, alone};
 use crate::common::{Cluster, Journal, Scratch, eventually, until};
@@ -141,15 +142,31 @@ async fn a_cluster_that_was_begun_again_with_the_same_settings_changes_nothing()
         alone(&files.path().join(name))
             .archive(archive.clone())
             .start::<Journal>()
-            .unwrap()
     };
-    let node = start("old");
+    let node = start("old").unwrap();
     node.propose(1).await.unwrap();
     shipped(&node, &archive, 1).await;
     node.shutdown().await;
     let before = spans(&archive).await;
 
-    let node = start("new");
+    let refusal = start("new").unwrap_err();
+    assert!(
+        matches!(
+            refusal,
+            StartError::Refused {
+                conflict: Conflict::BackupExists,
+                ..
+            }
+        ),
+        "{refusal}"
+    );
+    assert!(!files.path().join("new").exists());
+
+    // A cluster that was bootstrapped without the backup gets past that check.
+    let node = alone(&files.path().join("new")).start::<Journal>().unwrap();
+    node.propose(1).await.unwrap();
+    node.shutdown().await;
+    let node = start("new").unwrap();
     for value in 1..10 {
         node.propose(value).await.unwrap();
     }

@@ -133,8 +133,13 @@ async fn a_peer_with_another_directory_than_before_is_refused() {
     let forgetful = refusal_of(&cluster, hello());
     assert!(forgetful.contains(&known.to_string()), "{forgetful}");
 
-    cluster.start_node(2);
-    check_goes_on_without_the_second(&cluster).await;
+    let refusal = cluster.config(2).start::<Journal>().unwrap_err();
+    assert_says(
+        refusal,
+        &["has already been part of the cluster", "Replica::replace"],
+    );
+    assert!(!cluster.data_dir(2).exists());
+    cluster.write(1, 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,11 +8,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate::managed::{Managed, Wanted};
-use quorate::recovery::{Coordinator, ExecuteOptions, Intent, LocalMember, Survey, plan};
+use quorate::recovery::{
+    Coordinator, ExecuteOptions, Intent, LocalMember, PlanError, PlannedRecovery, Progress, RecoveryError,
+    Survey, plan,
+};
 use quorate::{Config, Typed};
 use tokio::task::JoinHandle;
 
-use crate::common::{Cluster, Journal, Node, TIMEOUT, eventually, logged};
+use crate::archive::{archive_in, shipped};
+use crate::common::{Cluster, Journal, Node, Scratch, TIMEOUT, eventually, logged};
 
 /// A process, which runs as the guide shows it.
 struct Process {
@@ -392,6 +396,108 @@ async fn application_recovers_from_quorum_loss_on_a_machine_without_data() {
     assert_ne!(Some(outcome.cluster), survey.reports["m1"].cluster());
     processes.write(2).await;
     assert_eq!(processes.settled().await.1, [1, 2]);
+    processes.stop_all().await;
+}
+
+impl Processes {
+    fn config_with_backup(&self, number: u64, backup: &Scratch) -> Config {
+        self.room.config(number).archive(archive_in(backup.path()))
+    }
+
+    /// Writes a value through member 1, and waits until the backup has it.
+    async fn write_backed_up(&self, value: u64, backup: &Scratch) {
+        self.write(value).await;
+        shipped(&self.node(1).unwrap(), &archive_in(backup.path()), 1).await;
+    }
+
+    async fn planned_recovery(&self, number: u64, config: &Config) -> PlannedRecovery {
+        let managed = Managed::new(format!("m{number}"), self.wanted.clone());
+        let machine = Typed::<Journal>::default;
+        managed
+            .plan_recovery(config, machine, &Intent::Repair)
+            .await
+            .unwrap()
+    }
+}
+
+fn keep_going(_: Progress<'_>) -> ControlFlow<()> {
+    ControlFlow::Continue(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_keeps_writes_that_only_the_backup_has() {
+    let backup = Scratch::new();
+    let mut processes = Processes::of(3);
+    for number in 1..=3 {
+        processes.start_with(number, processes.config_with_backup(number, &backup));
+    }
+    processes.settled().await;
+    processes.write_backed_up(1, &backup).await;
+    processes.stop(3).await;
+    processes.write_backed_up(2, &backup).await;
+    for number in [1, 2] {
+        processes.lose(number).await;
+    }
+    for number in 1..=3 {
+        processes.start_with(number, processes.config_with_backup(number, &backup));
+    }
+
+    // The step-by-step functions cannot restore the backup, so they must refuse. A program may add the backup itself.
+    let config = processes.config_with_backup(3, &backup);
+    let member = LocalMember::managed(&processes.running[&3].managed, &config);
+    let (mut survey, _) = planned(&member, &Intent::Repair).await;
+    let expected = plan(&survey, &Intent::Repair).unwrap();
+    survey
+        .external
+        .extend(archive_in(backup.path()).sources(TIMEOUT).unwrap());
+    assert_eq!(plan(&survey, &Intent::Repair).unwrap(), expected);
+    let coordinator = Coordinator::new(&survey, expected, 7);
+    let refused = member.execute(&survey, coordinator, ExecuteOptions::default(), keep_going);
+    let refusal = refused.await.unwrap_err();
+    assert!(matches!(refusal, RecoveryError::NotRestored(_)), "{refusal}");
+
+    let recovery = processes.planned_recovery(3, &config).await;
+    assert_eq!(recovery.plan().losses, []);
+    recovery
+        .execute(ExecuteOptions::default(), keep_going)
+        .await
+        .unwrap();
+    processes.write(3).await;
+    assert_eq!(processes.settled().await.1, [1, 2, 3]);
+    processes.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_is_refused_while_unreachable_members_extend_the_backup() {
+    let backup = Scratch::new();
+    let mut processes = Processes::of(1);
+    processes.start_with(1, processes.config_with_backup(1, &backup));
+    processes.settled().await;
+    processes.write_backed_up(1, &backup).await;
+
+    // Nothing listens on ports 1 and 2, so member 1 is unreachable from member 2.
+    let partitioned = format!("m1=127.0.0.1:1\nm2={}\nm3=127.0.0.1:2", processes.room.address(2));
+    processes.wanted = partitioned.parse().unwrap();
+    let config = processes.config_with_backup(2, &backup);
+    processes.start_with(2, config.clone());
+    processes.waits(2, "no response from").await;
+    let recovery = processes.planned_recovery(2, &config).await;
+    let survey = recovery.survey().clone();
+    let coordinator = Coordinator::new(&survey, recovery.plan().clone(), 7);
+    processes.write_backed_up(2, &backup).await;
+
+    let member = LocalMember::managed(&processes.running[&2].managed, &config);
+    let refusals = tokio::join!(
+        recovery.execute(ExecuteOptions::default(), keep_going),
+        member.execute(&survey, coordinator, ExecuteOptions::default(), keep_going)
+    );
+    for refusal in [refusals.0.unwrap_err(), refusals.1.unwrap_err()] {
+        let is_partition = matches!(refusal, RecoveryError::NoPlan(PlanError::BackupAdvancing(_)));
+        assert!(is_partition, "{refusal}");
+    }
+    assert!(processes.node(2).is_none());
+    assert!(!config.data_dir.join("set-aside").exists());
+    processes.running.remove(&2).unwrap().task.abort();
     processes.stop_all().await;
 }
 

@@ -117,9 +117,14 @@ impl Pair {
     /// As [`Self::welcome`], with a version that need not be one.
     fn welcome_by_any(&self, version: u32) -> Line {
         let listener = self.cluster.config(2).listener.unwrap();
-        let mut line = Line::on(listener.accept().unwrap().0);
-        let Some(Frame::Hello(hello)) = line.hear() else {
-            panic!("no hello");
+        let (mut line, hello) = loop {
+            let mut line = Line::on(listener.accept().unwrap().0);
+            match line.hear() {
+                Some(Frame::Hello(hello)) => break (line, hello),
+                // An empty node asks its peers before it starts.
+                Some(Frame::Inquiry(_)) => {}
+                other => panic!("expected a hello, but got {other:?}"),
+            }
         };
         assert_eq!((hello.oldest_version, hello.version), (OLDEST_VERSION, VERSION));
         line.say(&Frame::Welcome(Welcome {

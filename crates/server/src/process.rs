@@ -326,6 +326,7 @@ fn of_directory(config: &ServerConfig, told: Identity) -> Result<Option<StartIde
     Ok(Some(StartIdentity {
         identity,
         start: Start::Join,
+        hold: None,
     }))
 }
 

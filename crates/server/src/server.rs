@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use quorate::{NodeId, PeerDialer, Priority, Replica, SnapshotPolicy, Stopped};
+use quorate::{NodeId, Priority, Replica, SnapshotPolicy, Stopped};
 use quorate_kv::WatchConfig;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -153,8 +153,10 @@ impl Server {
         let start = match process.identity {
             Some(identity) => identity,
             None => {
-                let dialer = PeerDialer::open(&security.peers, options.plaintext_peers())?;
-                resolve_identity(&config, configured, dialer).await?
+                let config = config.clone();
+                let options = options.clone();
+                let credentials = security.peers.clone();
+                blocking(move || start_identity(&config, &options, configured, credentials)).await?
             }
         };
         let has_joined = joins(&config, &start);
@@ -171,8 +173,9 @@ impl Server {
         settings.plaintext_peers = options.plaintext_peers();
         settings.archive = options.backup.clone();
         settings.gate = process.gate.cloned();
-        settings.is_managed = managed.is_some();
-        settings.has_listed_peers = managed.is_some_and(|managed| managed.has_peers());
+        if let Some(managed) = managed {
+            managed.configure(&mut settings);
+        }
         settings.learn_patience = options.learn_patience.or(Some(config.has_default_timeouts()));
         let replica = start_replica(&config, settings, &shared, &metrics).await?;
         if let Some(managed) = managed {
@@ -501,16 +504,6 @@ fn shared(config: &ServerConfig, options: &StartOptions) -> Shared {
     shared
 }
 
-/// Determines the ids of the member. A new member that joins a cluster asks the other members for them.
-async fn resolve_identity(
-    config: &ServerConfig,
-    configured: Identity,
-    dialer: PeerDialer,
-) -> Result<StartIdentity, StartError> {
-    let config = config.clone();
-    blocking(move || start_identity(&config, configured, &dialer)).await
-}
-
 async fn start_replica(
     config: &ServerConfig,
     mut replica_config: quorate::Config,
@@ -544,6 +537,7 @@ fn replica_config(
 ) -> quorate::Config {
     let mut replica = group_config(config, &resolved.identity);
     replica.start = resolved.start;
+    replica.startup_hold = resolved.hold;
     replica.listeners = listeners.into_iter().map(Arc::new).collect();
     replica.tick = (config.heartbeat_interval / HEARTBEAT_TICKS).max(Duration::from_millis(1));
     replica.heartbeat_ticks = HEARTBEAT_TICKS;
@@ -569,7 +563,7 @@ fn replica_config(
 /// directory.
 pub(crate) fn group_config(config: &ServerConfig, identity: &Identity) -> quorate::Config {
     let addresses = identity.members.iter();
-    // Every member has a URL: the flags cannot name one without, and `joining` leaves such members out.
+    // Every member has a URL: the flags cannot name one without, and `assigned_identity` leaves such members out.
     let addresses = addresses.map(|(id, member)| (*id, member.peer_urls[0].authority()));
     let mut replica = quorate::Config::new(identity.member_id)
         .cluster(identity.cluster_id)

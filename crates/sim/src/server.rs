@@ -276,6 +276,8 @@ impl Server {
             snapshots: policy,
             allowance: Some(allowance),
             hold,
+            startup_hold: None,
+            may_have_former_peers: false,
         };
         let member = Member::start(&self.shared_disk(), (storage, opened.clone()), machine, settings);
         let member: Member<Replicated, Caller> = member.map_err(|error| match error.damage() {

@@ -41,6 +41,7 @@ impl SaveLoop {
         let disk = member.setup.disk.as_ref();
         let mut timeline = member.tracker.lock().timeline.save(url_checksum);
         timeline.first_seen_end = member.tracker.lock().first_seen_end();
+        timeline.diverged_lineage = member.tracker.lock().diverged.map(|lineage| lineage.0);
         let predecessor = member.tracker.lock().predecessor;
 
         if let Some(predecessor) = predecessor {

@@ -119,6 +119,7 @@ impl ShipLoop {
         };
         let shared_directory = tracker.shared_directory;
         let had_backup = tracker.timeline.had_backup();
+        self.shipper.note_diverged(tracker.diverged);
         drop(tracker);
 
         if self.shipper.head().is_none() {
@@ -159,10 +160,12 @@ impl ShipLoop {
         let had_head = self.shipper.head().is_some();
         let outcome = self.shipper.step(source);
         let head = self.shipper.head();
-        member
-            .tracker
-            .lock()
-            .note_first_seen_end(self.shipper.take_first_seen_end());
+        let mut tracker = member.tracker.lock();
+        tracker.note_first_seen_end(self.shipper.take_first_seen_end());
+        if outcome == Err(ArchiveError::Diverged) {
+            tracker.diverged = tracker.diverged.max(self.shipper.diverged());
+        }
+        drop(tracker);
 
         // Finding the head only reads, so it succeeds even on a full or read-only volume. That must not clear the
         // error, unless the failed request turns out to have stored everything.

@@ -111,6 +111,16 @@ impl Shipper {
         self.ownership.first_seen_end.take()
     }
 
+    /// The newest lineage that is known to conflict with the cluster's committed entries.
+    pub(crate) fn diverged(&self) -> Option<Lineage> {
+        self.ownership.diverged
+    }
+
+    /// Adds a conflict that an earlier process or another member has found.
+    pub(crate) fn note_diverged(&mut self, lineage: Option<Lineage>) {
+        self.ownership.diverged = self.ownership.diverged.max(lineage);
+    }
+
     /// Discards the head, so that the next step reads the bucket first.
     pub(crate) fn forget(&mut self) {
         self.head = None;

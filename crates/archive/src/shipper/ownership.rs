@@ -47,7 +47,7 @@ pub(super) struct Ownership {
     default_lease: Duration,
     /// The newest lineage found to conflict with the local log. Without this record, log compaction would erase the
     /// evidence, and the lineage would become eligible for closing.
-    diverged: Option<Lineage>,
+    pub(super) diverged: Option<Lineage>,
     lease_timer: Option<LeaseTimer>,
     /// The number of attempts that found entries this member lacks, since it last held a lineage. `None` if it has not
     /// held one in this term.

@@ -19,6 +19,7 @@ use quorate_raft::{EntryId, Index};
 use super::inventory::Inventory;
 use super::spans::follow_log;
 use crate::archive::{Archive, Base, LogListing, Tip, bytes_of};
+use crate::bucket::Object;
 use crate::error::{ArchiveError, Damage, or_damage, or_unreadable};
 use crate::names::{Lineage, NUMBER_LIMIT};
 use crate::objects::{BaseEnd, LogChunk};
@@ -56,9 +57,12 @@ impl Archive {
                 return Err(error.clone());
             }
             let open_end = tip.and_then(Tip::object).filter(|_| is_open);
-            let data = self
+            let mut data = self
                 .latest_state(lineage, tip)?
                 .or_else(|| open_end.map(unrestorable));
+            if let Some((data, chunk)) = data.as_mut().zip(tip.and_then(Tip::object)) {
+                data.directories.clone_from(&chunk.writer.directories);
+            }
             let id = SourceId::Backup(Some(lineage.0));
             sources.extend(data.map(|data| Source { id, data }));
         }
@@ -84,6 +88,27 @@ impl Archive {
         Ok(tip.as_ref().and_then(Tip::object).is_some_and(|chunk| {
             chunk.writer.cluster == cluster && chunk.restored_as.is_none() && chunk.last() <= last
         }))
+    }
+
+    /// True if the keys decrypt the first chunk or a base of a lineage that `cluster` has written.
+    ///
+    /// # Errors
+    /// Returns an error if the backup location cannot be read.
+    #[doc(hidden)]
+    pub fn has_readable_object_of(&self, cluster: ClusterId) -> Result<bool, ArchiveError> {
+        for lineage in self.lineages()?.into_iter().rev() {
+            let first = Object::unlisted(lineage.log_object(0), 0);
+            let chunk = or_unreadable(&first.name, self.reading([&first]).next_as(LogChunk::decode))?;
+            if chunk.is_ok_and(|chunk| chunk.writer.cluster == cluster) {
+                return Ok(true);
+            }
+            for base in self.bases(lineage)?.into_iter().filter(Base::is_finished) {
+                if or_unreadable("", self.base_end(&base))?.is_ok_and(|end| end.cluster == cluster) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the ancestry that the cluster of a lineage has recorded.

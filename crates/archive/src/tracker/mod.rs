@@ -31,6 +31,7 @@ use crate::agreement::{Agreement, BackupSettings};
 use crate::check::Check;
 use crate::error::ArchiveError;
 use crate::head::Head;
+use crate::names::Lineage;
 use crate::shipper::Shipper;
 use crate::timeline::Timeline;
 use crate::verifier::VerifiedBackup;
@@ -43,6 +44,9 @@ pub(crate) struct Tracker {
     pub(crate) predecessor: Option<Predecessor>,
     /// See [`Succession::first_seen_end`](crate::shipper::Succession::first_seen_end).
     first_seen_end: Option<(u64, u64)>,
+    /// The lineage that proves a rollback: its entries differ from this cluster's committed ones. Every member stores
+    /// it until a leader can write the backup again, which needs an operator's decision.
+    pub(crate) diverged: Option<Lineage>,
     /// The members that have sent this process a health report, with their seats if known.
     pub(crate) seats: BTreeMap<NodeId, Option<u64>>,
     /// The data directory ID that every leader lists in its log chunks, even after that member has left. It always
@@ -105,6 +109,7 @@ impl Tracker {
             timeline,
             predecessor,
             first_seen_end: None,
+            diverged: None,
             seats: BTreeMap::new(),
             shared_directory: None,
             access_error: None,
@@ -203,6 +208,7 @@ impl Tracker {
         // A known ID is kept, so that expiry still recognizes this cluster's earlier lineages.
         if let Some(head) = leading.head {
             self.shared_directory = self.shared_directory.or(head.writer);
+            self.diverged = None;
         }
 
         // Without a check result, nothing shows that writes have become safe or were lost.
@@ -240,6 +246,7 @@ impl Tracker {
             shared_directory: self.shared_directory,
             first_seen_end: self.first_seen_end(),
             seat,
+            diverged_lineage: self.diverged.map(|lineage| lineage.0),
         }
     }
 
@@ -294,6 +301,19 @@ impl Tracker {
             let follows_peer = is_leader && self.leading.is_none();
             if follows_peer || self.shared_directory.is_none() {
                 self.shared_directory = member.backup.shared_directory.or(self.shared_directory);
+            }
+
+            // A leader takes the evidence from any member, and followers take it only from the leader. A follower's
+            // outdated copy therefore ends at a leader that has a head.
+            let diverged = member.backup.diverged_lineage.map(Lineage);
+            if self
+                .leading
+                .as_ref()
+                .is_some_and(|leading| leading.head.is_none())
+            {
+                self.diverged = self.diverged.max(diverged);
+            } else if follows_peer && (diverged.is_some() || member.archived_index > self.timeline.safe()) {
+                self.diverged = diverged;
             }
 
             // Only the leader checks the bucket. A follower may still report an index that is no longer safe.

@@ -25,7 +25,7 @@ use crate::check::Check;
 use crate::error::ArchiveError;
 use crate::objects::distance;
 
-/// The reason for a member's [`Cause::BackupBehind`] finding.
+/// The reason for a member's [`Cause::BackupBehind`] or [`Cause::RolledBack`] finding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupProblem {
     /// This follower cannot find the backup at its own path. The leader may still be writing it.
@@ -66,7 +66,15 @@ impl Tracker {
         let warning = |cause, detail: String| Finding::new(verdict.node, cause, Effect::Warning, detail);
         let mut findings = Vec::new();
         let mut problem = None;
-        if let Some(diagnosis) = diagnosis {
+        if self.is_rolled_back(now) {
+            // The advice for a backup that is behind would say that clients are not affected.
+            let detail = format!(
+                "was rolled back: the backup at {} has acknowledged writes that this cluster does not have",
+                self.url
+            );
+            findings.push(warning(Cause::RolledBack, detail));
+            problem = Some(BackupProblem::Lagging(Some(ArchiveError::Diverged)));
+        } else if let Some(diagnosis) = diagnosis {
             findings.push(warning(Cause::BackupBehind, diagnosis.detail));
             problem = Some(diagnosis.problem);
         }
@@ -82,6 +90,18 @@ impl Tracker {
             findings.extend(self.agreement.finding(verdict.node));
         }
         Warnings { findings, problem }
+    }
+
+    /// True on a leader whose backup has committed entries that its own log lacks.
+    fn is_rolled_back(&self, now: SystemTime) -> bool {
+        let Some(leading) = self.leading.as_ref().filter(|leading| leading.head.is_none()) else {
+            return false;
+        };
+        // A log that is only shorter proves nothing at first, because a deposed leader also lacks entries.
+        let is_still_refused = leading.ship_failure.as_ref().is_some_and(|failure| {
+            failure.error == ArchiveError::Diverged && distance(now, failure.since) >= WARN_AFTER
+        });
+        self.diverged.is_some() || is_still_refused
     }
 
     fn diagnose_follower(
@@ -105,7 +125,8 @@ impl Tracker {
         let is_reported_by_leader = verdict
             .findings
             .iter()
-            .any(|finding| finding.member == Some(leader) && finding.cause == Cause::BackupBehind);
+            .filter(|finding| finding.member == Some(leader))
+            .any(|finding| matches!(finding.cause, Cause::BackupBehind | Cause::RolledBack));
         if !is_overdue(verdict, lag) || lag < FOLLOWER_WARN_AFTER || is_reported_by_leader {
             return None;
         }

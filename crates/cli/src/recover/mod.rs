@@ -1,11 +1,7 @@
-//! `quorate recover`: the operator's side of a disaster recovery. [`quorate::recovery`] makes the decisions.
+//! `quorate recover`: parses the flags, prints each step of a [`PlannedRecovery`], and asks for confirmation.
 //!
-//! ```text
-//! survey ──> plan ──> confirm ──> restore a backup or file ──> survey and plan again ──> execute
-//! ```
-//!
-//! No member is changed before the last step. A point-in-time recovery restores before it asks for confirmation,
-//! because only a replay shows whether the target can be reached, and at which revision.
+//! A point-in-time recovery restores before it asks, because only a replay shows whether the target can be reached, and
+//! at which revision.
 
 mod access;
 mod ending;
@@ -30,22 +26,19 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use interruption::Interruption;
 use json::Record;
-use prepare::Prepared;
+use quorate::archive::Point;
 use quorate::recovery::{
-    self, Aborted, Activity, Coordinator, ExecuteOptions, Intent, Plan, PlanError, Progress, SourceId, Stage,
-    Survey,
+    self, Activity, ExecuteOptions, Intent, PlanError, PlannedRecovery, Progress, RecoveryError,
+    RestoreDirectory, SourceId,
 };
 use quorate_ctl::{interrupt, output};
 use quorate_server::{AccessRule, ServerConfig, cluster_builder};
 use show::MemberSetup;
 use show_progress::ProgressLines;
 use sources::Sources;
-use std::hash::{BuildHasher, RandomState};
 use std::io::{self, IsTerminal};
-use std::mem::discriminant;
 use std::ops::ControlFlow;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
 use tokio::task::block_in_place;
 
 /// Runs the command, and reports its result.
@@ -75,10 +68,10 @@ async fn recover(options: &Options, record: &mut Record) -> Result<Ending, Endin
     crate::backup::show_warnings();
     if !options.dry_run {
         // A failure only wastes space.
-        let _ = prepare::remove_abandoned(data_dir);
+        let _ = RestoreDirectory::remove_abandoned(data_dir);
     }
 
-    let mut sources = Sources::open(&member, options)?;
+    let (mut sources, mut surveyor) = Sources::open(&member, options)?;
     say(
         options,
         &format!(
@@ -86,11 +79,11 @@ async fn recover(options: &Options, record: &mut Record) -> Result<Ending, Endin
             options.local.selected_by()
         ),
     );
-    let mut survey = sources.survey().await?;
+    let mut survey = surveyor.survey().await.map_err(sources::with_advice)?;
     let intent = intent::of(options, &survey, data_dir)?;
     if let Intent::Keep(SourceId::Path(name)) = &intent {
-        sources.add_path(name)?;
-        survey = sources.survey().await?;
+        sources.add_path(name, &mut surveyor)?;
+        survey = surveyor.survey().await.map_err(sources::with_advice)?;
     }
 
     survey.request = options.resumable_arguments(&intent);
@@ -114,38 +107,32 @@ async fn recover(options: &Options, record: &mut Record) -> Result<Ending, Endin
     } else {
         options
     };
-    let planned_at = Instant::now();
-    let recovery = Recovery {
-        access: Access::collect(&plan, &survey, &sources, &member, options).await,
+    let planned = PlannedRecovery::new(surveyor, survey, plan);
+    let session = Session {
+        access: Access::collect(planned.plan(), planned.survey(), &sources, &member, options).await,
         shown_access: Vec::new(),
-        plan,
+        planned,
         options,
         record,
         setup: MemberSetup {
             is_migrating: member.settings.is_migrating(),
-            owns_examined_backup: sources.examines_own_backup(),
+            owns_examined_backup: sources.examines_own_backup,
         },
         member: member.config,
         sources,
-        survey,
-        nonce: RandomState::new().hash_one(()),
-        prepared: None,
         interrupted: interrupt::catch().boxed().shared(),
     };
-    recovery.run(planned_at).await
+    session.run().await
 }
 
-/// A recovery that has a plan.
-struct Recovery<'a> {
+/// The dialog with the operator about a recovery that has a plan.
+struct Session<'a> {
     options: &'a Options,
     record: &'a mut Record,
     member: ServerConfig,
     setup: MemberSetup,
     sources: Sources,
-    survey: Survey,
-    plan: Plan,
-    nonce: u64,
-    prepared: Option<Prepared>,
+    planned: PlannedRecovery,
     access: Option<Access>,
     /// The notes about credentials that were printed last.
     shown_access: Vec<String>,
@@ -153,23 +140,25 @@ struct Recovery<'a> {
     interrupted: Shared<BoxFuture<'static, i32>>,
 }
 
-impl Recovery<'_> {
-    async fn run(mut self, planned_at: Instant) -> Result<Ending, Ending> {
+impl Session<'_> {
+    async fn run(mut self) -> Result<Ending, Ending> {
         let mut target = None;
-        if self.plan.intent.is_point_in_time() {
-            let is_unfinished = self.survey.reports.values().any(|report| report.fence.is_some());
+        if self.planned.plan().intent.is_point_in_time() {
+            let survey = self.planned.survey();
+            let is_unfinished = survey.reports.values().any(|report| report.fence.is_some());
             if is_unfinished && self.options.duration().is_some() && !self.options.start_over {
-                return Err(Ending::moved_target(&self.survey, self.options));
+                return Err(Ending::moved_target(survey, self.options));
             }
-            self.prepare().await?;
-            let point = self.prepared.as_ref().and_then(|prepared| prepared.point);
+            let point = self.restore().await?;
             target = Some(point.map_or_else(|| self.options.goal().to_string(), |point| point.to_string()));
             self.record.set_target(self.options.goal(), point);
         }
-        self.record.set_plan(&self.plan, &self.survey, self.setup);
+        let plan = self.planned.plan();
+        let survey = self.planned.survey();
+        self.record.set_plan(plan, survey, self.setup);
         say(
             self.options,
-            &show::plan(&self.plan, &self.survey, self.setup, target.as_deref()),
+            &show::plan(plan, survey, self.setup, target.as_deref()),
         );
         self.show_access();
         if self.options.dry_run {
@@ -179,10 +168,10 @@ impl Recovery<'_> {
 
         self.confirm().await?;
         for _ in 0..MAX_RESTORES {
-            self.prepare().await?;
+            self.restore().await?;
             self.show_access();
-            if !self.options.yes || self.must_watch_backup() || planned_at.elapsed() > MAX_SURVEY_AGE {
-                self.plan_again().await?;
+            if !self.options.yes || self.planned.needs_check() {
+                self.check_again().await?;
             }
             // An administrator can revoke certificates until the members are fenced, so no slow step may follow
             // this check.
@@ -190,14 +179,14 @@ impl Recovery<'_> {
                 self.show_access();
                 return self.execute().await;
             }
-            self.prepared = None;
+            self.planned.set_restored(None);
         }
         Err(anyhow!(ACCESS_KEEPS_CHANGING).into())
     }
 
     async fn has_access_changed(&mut self) -> bool {
         match &mut self.access {
-            Some(access) => access.refresh(&self.survey, &self.sources).await,
+            Some(access) => access.refresh(self.planned.survey(), &self.sources).await,
             None => false,
         }
     }
@@ -205,8 +194,9 @@ impl Recovery<'_> {
     async fn confirm(&self) -> Result<(), Ending> {
         let options = self.options;
         let can_ask = !options.yes && io::stdin().is_terminal();
-        if !can_ask && show::may_miss_backup(&self.plan, &self.survey) {
-            return Err(Ending::without_backup(&self.survey, options));
+        let survey = self.planned.survey();
+        if !can_ask && show::may_miss_backup(self.planned.plan(), survey) {
+            return Err(Ending::without_backup(survey, options));
         }
         if options.yes {
             return Ok(());
@@ -233,15 +223,13 @@ impl Recovery<'_> {
         }
     }
 
-    /// Restores the plan's source, unless a member has it or it has been restored already.
-    async fn prepare(&mut self) -> anyhow::Result<()> {
-        let Some(rebuild) = self.plan.rebuild() else {
-            return Ok(());
+    /// Restores the plan's source, unless a member has it or it has been restored already. Returns the point that was
+    /// restored from a continuous backup, if its time is known.
+    async fn restore(&mut self) -> anyhow::Result<Option<Point>> {
+        let Some(rebuild) = self.planned.pending_restore() else {
+            return Ok(None);
         };
-        if self.prepared.is_some() || matches!(rebuild.source.id, SourceId::Member(..)) {
-            return Ok(());
-        }
-        let target = (self.plan.intent.is_point_in_time()).then(|| self.options.goal());
+        let target = (self.planned.plan().intent.is_point_in_time()).then(|| self.options.goal());
         let source = target.map_or_else(|| show::label(&rebuild.source.id), |goal| goal.to_string());
         say(
             self.options,
@@ -251,12 +239,21 @@ impl Recovery<'_> {
             .access
             .as_ref()
             .map_or_else(AccessRule::restored, Access::rule);
-        let restored =
-            Prepared::restore(&self.sources, rebuild, target, &self.member, self.nonce, access).await;
-        self.prepared = Some(
-            restored.with_context(|| format!("cannot restore from {}", show::label(&rebuild.source.id)))?,
-        );
-        Ok(())
+        let restoring = async {
+            let directory = self.planned.create_restore_directory().with_context(|| {
+                format!(
+                    "cannot write to {}; run this command as root or as the member's user, and check the \
+                     free space",
+                    self.member.data_dir.display()
+                )
+            })?;
+            prepare::restore(&self.sources, rebuild, target, &self.member, directory, access).await
+        };
+        let (restored, point) = restoring
+            .await
+            .with_context(|| format!("cannot restore from {}", show::label(&rebuild.source.id)))?;
+        self.planned.set_restored(Some(restored));
+        Ok(point)
     }
 
     fn show_access(&mut self) {
@@ -269,54 +266,32 @@ impl Recovery<'_> {
         }
     }
 
-    fn must_watch_backup(&self) -> bool {
-        self.plan.rebuild().is_some() && self.survey.must_watch_backup()
-    }
-
-    /// The execution contacts only the members that were reachable for its plan. Others may have returned since.
-    async fn plan_again(&mut self) -> Result<(), Ending> {
-        // A running cluster keeps extending its backup. That is irrelevant if the operator has selected one state, or
-        // has abandoned that cluster.
-        let is_watching = self.must_watch_backup();
-        if is_watching {
-            self.sources.watch_backup();
-        } else if show::seeks_newest(&self.plan) && self.survey.abandoned.is_empty() {
-            self.sources.refresh_backup();
-        }
-        let survey = tokio::select! {
-            survey = self.sources.survey() => survey?,
+    async fn check_again(&mut self) -> Result<(), Ending> {
+        let checked = tokio::select! {
+            checked = self.planned.check_again() => checked,
             _ = self.interrupted.clone() => return Err(anyhow!("the recovery was canceled").into()),
         };
-
-        if is_watching && let Err(error) = survey.check_backup_since(&self.survey) {
-            return Err(Ending::without_plan(&error, &survey, self.options));
+        match checked {
+            Ok(()) => Ok(()),
+            Err(RecoveryError::NoPlan(error)) => {
+                Err(Ending::without_plan(&error, self.planned.survey(), self.options))
+            }
+            Err(error) => Err(sources::with_advice(error).into()),
         }
-        self.survey = survey;
-
-        // This only avoids stopping members in vain. Once they have stopped, the coordinator compares their data with
-        // the confirmed plan.
-        let current = self
-            .plan
-            .revise(&self.survey)
-            .map_err(|error| anyhow!(Aborted::NoPlan(error)))?;
-        let has_same_action = discriminant(&current.action) == discriminant(&self.plan.action);
-        if !has_same_action || current.participants() != self.plan.participants() {
-            return Err(anyhow!(Aborted::Changed).into());
-        }
-        Ok(())
     }
 
     async fn execute(mut self) -> Result<Ending, Ending> {
         let options = self.options;
-        let own = self.survey.reports.get(&self.survey.local);
+        let survey = self.planned.survey();
+        let own = survey.reports.get(&survey.local);
         if own.is_some_and(|own| own.activity == Activity::Stopped) {
             // This process answers on the member's peer port.
             self.member
                 .create_peer_certificate()
                 .context("cannot create the peer certificate")?;
         }
-        self.survey.request = options.resumable_arguments(&self.plan.intent);
-        let coordinator = Coordinator::new(&self.survey, self.plan, self.nonce);
+        let request = options.resumable_arguments(&self.planned.plan().intent);
+        self.planned.set_request(request);
         let mut execution = ExecuteOptions::default();
         execution.build_context = self
             .access
@@ -330,12 +305,6 @@ impl Recovery<'_> {
         let mut last_progress = None;
         let on_progress = |progress: Progress<'_>| {
             last_progress = Some((progress.stage, progress.plan.clone()));
-            // This call precedes the stage's first instruction.
-            if progress.stage != Stage::Fencing
-                && let Some(prepared) = &mut self.prepared
-            {
-                prepared.hand_over();
-            }
             for line in lines.update(progress) {
                 say(options, &line);
             }
@@ -344,11 +313,8 @@ impl Recovery<'_> {
                 None => ControlFlow::Continue(()),
             }
         };
-        let result = self
-            .sources
-            .client
-            .execute(&self.survey, coordinator, execution, on_progress)
-            .await;
+        let result = self.planned.execute_checked(execution, on_progress).await;
+        let survey = self.planned.survey();
         let outcome = match (result, last_progress) {
             (Ok(outcome), _) => outcome,
             (Err(error), None) => return Err(Ending::not_started(error, options)),
@@ -357,16 +323,16 @@ impl Recovery<'_> {
                     error,
                     stage,
                     plan,
-                    survey: self.survey,
+                    survey: survey.clone(),
                 };
                 return Err(interruption.explain(&self.sources.client, options).await);
             }
         };
 
-        self.record.set_outcome(&outcome, &self.survey, self.setup);
+        self.record.set_outcome(&outcome, survey, self.setup);
         Ok(Ending::new(
             Kind::Recovered,
-            show_progress::outcome(&outcome, &self.survey, &self.member.data_dir),
+            show_progress::outcome(&outcome, survey, &self.member.data_dir),
         ))
     }
 }
@@ -379,8 +345,6 @@ fn say(options: &Options, text: &str) {
     }
 }
 
-/// A survey takes about this long if a member is unreachable, so repeating it sooner would gain nothing.
-const MAX_SURVEY_AGE: Duration = Duration::from_secs(2);
 const MAX_RESTORES: usize = 3;
 const ACCESS_KEEPS_CHANGING: &str = "the cluster's users or roles changed during every restore; stop the client that \
     changes them and try again, or pass --restore-credentials, which also restores revoked access";

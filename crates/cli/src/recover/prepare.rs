@@ -1,11 +1,4 @@
-//! Restores a backup, snapshot file or copied directory into the local member's `set-aside` directory.
-//!
-//! This happens before any member is stopped, so an unusable source or a full disk causes no downtime. The member
-//! installs the result when the recovery instructs it to.
-//!
-//! - The result is deleted on drop, unless it has been handed over to the member.
-//! - A command holds a shared lock on `set-aside` while it owns such a directory. That distinguishes its files from
-//!   those of a command that was killed.
+//! Restores a backup, snapshot file or copied directory of the server into the [`RestoreDirectory`] of a recovery.
 
 use super::sources::{BackupLocation, LocalCopy, Sources};
 use crate::backup::watch;
@@ -13,25 +6,12 @@ use crate::privileges::read_as_operator;
 use crate::snapshot::interruptible;
 use anyhow::{Context, anyhow};
 use quorate::archive::{ArchiveError, Goal, Moment, Point};
-use quorate::recovery::{Attempt, Build, Fence, Rebuild, SourceId};
-use quorate::storage::{SET_ASIDE, create_private};
+use quorate::recovery::{Rebuild, RestoreDirectory, SourceId};
 use quorate_ctl::output;
 use quorate_server::{
     AccessRule, ArchiveRestore, Bump, HashCheck, REVISION_BUMP, Restore, RestoreError, ServerConfig,
 };
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
-
-/// The complete data directory of a new cluster.
-pub(super) struct Prepared {
-    /// The point that was restored from a continuous backup, if its time is known.
-    pub(super) point: Option<Point>,
-    owned_directory: Option<PathBuf>,
-    /// `set-aside`, if this command has created it. It would make an empty data directory look used.
-    created_parent: Option<PathBuf>,
-    _lock: File,
-}
 
 enum Input {
     /// An earlier state in the continuous backup.
@@ -41,97 +21,24 @@ enum Input {
     Copy(LocalCopy),
 }
 
-impl Prepared {
-    /// Restores the source of `rebuild`, or `target` in a point-in-time recovery. The source is not on a member.
-    pub(super) async fn restore(
-        sources: &Sources,
-        rebuild: &Rebuild,
-        target: Option<Goal>,
-        member: &ServerConfig,
-        nonce: u64,
-        access: AccessRule,
-    ) -> anyhow::Result<Self> {
-        let input = Input::of(sources, rebuild, target).context("the plan's source has not been examined")?;
-        let (mut prepared, directory) = Self::create(&member.data_dir, nonce).with_context(|| {
-            format!(
-                "cannot write to {}; run this command as root or as the member's user, and check the \
-                 free space",
-                member.data_dir.display()
-            )
-        })?;
-        let member = member.clone().new_cluster_in(&directory)?;
-        let floor = rebuild.highest_revision;
-        interruptible(move |stop| {
-            prepared.point = input.restore(member, floor, &access, stop)?;
-            Ok(prepared)
-        })
-        .await
-    }
-
-    /// Leaves the directory to the member. Deleting it while the member installs it could lose a part of the data.
-    pub(super) fn hand_over(&mut self) {
-        self.owned_directory = None;
-    }
-
-    /// Creates the empty directory, and also returns its path.
-    pub(super) fn create(data_dir: &Path, nonce: u64) -> std::io::Result<(Self, PathBuf)> {
-        let parent = data_dir.join(SET_ASIDE);
-        let created_parent = (!parent.try_exists()?).then(|| parent.clone());
-        create_private(&parent)?;
-        let lock = File::open(parent)?;
-        // If the file system has no locks, `remove_abandoned` cannot take one either.
-        let _ = lock.lock_shared();
-        // A restore fills an existing directory in place, and so writes nothing outside of it.
-        let directory = directory_of(data_dir, nonce);
-        create_private(&directory)?;
-        let prepared = Self {
-            point: None,
-            owned_directory: Some(directory.clone()),
-            created_parent,
-            _lock: lock,
-        };
-        Ok((prepared, directory))
-    }
-}
-
-impl Drop for Prepared {
-    fn drop(&mut self) {
-        if let Some(directory) = &self.owned_directory {
-            // The next command removes whatever remains.
-            let _ = fs::remove_dir_all(directory);
-            if let Some(parent) = &self.created_parent {
-                // This fails unless it is empty.
-                let _ = fs::remove_dir(parent);
-            }
-        }
-    }
-}
-
-fn directory_of(data_dir: &Path, nonce: u64) -> PathBuf {
-    // The name depends only on the nonce. The attempt's number is chosen after the last survey.
-    data_dir.join(Build::directory(Attempt { number: 0, nonce }))
-}
-
-/// Deletes what killed commands have prepared, because it may occupy the space that this one needs.
-pub(super) fn remove_abandoned(data_dir: &Path) -> std::io::Result<()> {
-    let parent = data_dir.join(SET_ASIDE);
-    // Root must not follow a link that the member's user has created.
-    if !fs::symlink_metadata(&parent)?.is_dir() {
-        return Ok(());
-    }
-    let lock = File::open(&parent)?;
-    lock.try_lock()?;
-    // The member builds and installs only while it is fenced. Listing first excludes a build that starts later.
-    let entries = Vec::from_iter(fs::read_dir(&parent)?.flatten());
-    if data_dir.join(Fence::FILE).try_exists()? {
-        return Ok(());
-    }
-    for entry in entries {
-        if entry.file_name().to_string_lossy().starts_with(Build::PREFIX) {
-            fs::remove_dir_all(entry.path())?;
-        }
-    }
-    Ok(())
+/// Restores the source of `rebuild`, or `target` in a point-in-time recovery. Also returns the point that was restored
+/// from a continuous backup, if its time is known.
+pub(super) async fn restore(
+    sources: &Sources,
+    rebuild: &Rebuild,
+    target: Option<Goal>,
+    member: &ServerConfig,
+    directory: RestoreDirectory,
+    access: AccessRule,
+) -> anyhow::Result<(RestoreDirectory, Option<Point>)> {
+    let input = Input::of(sources, rebuild, target).context("the plan's source has not been examined")?;
+    let member = member.clone().new_cluster_in(directory.path())?;
+    let floor = rebuild.highest_revision;
+    interruptible(move |stop| {
+        let point = input.restore(member, floor, &access, stop)?;
+        Ok((directory, point))
+    })
+    .await
 }
 
 impl Input {
@@ -147,7 +54,7 @@ impl Input {
                     rebuild.source.data.revision?,
                 ))
             }
-            (SourceId::Path(name), None) => Some(Self::Copy(sources.paths.get(name)?.0.clone())),
+            (SourceId::Path(name), None) => Some(Self::Copy(sources.paths.get(name)?.clone())),
             (_, None) => None,
         }
     }

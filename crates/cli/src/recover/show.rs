@@ -234,7 +234,7 @@ pub(super) fn losses(plan: &Plan, survey: &Survey, target: Option<&str>) -> Vec<
             .collect();
     }
 
-    if !seeks_newest(plan) {
+    if !plan.intent.seeks_newest() {
         lines.insert(
             0,
             format!(
@@ -378,14 +378,9 @@ fn state_bytes(rebuild: &Rebuild) -> u64 {
     rebuild.source.data.required_bytes / copies
 }
 
-/// True unless the operator has selected one exact state.
-pub(super) fn seeks_newest(plan: &Plan) -> bool {
-    matches!(plan.intent, Intent::Repair | Intent::Keep(SourceId::Member(..)))
-}
-
 /// True if the plan might have used the continuous backup, had it been reached.
 pub(super) fn may_miss_backup(plan: &Plan, survey: &Survey) -> bool {
-    plan.rebuild().is_some() && seeks_newest(plan) && is_backup_unreachable(survey)
+    plan.rebuild().is_some() && plan.intent.seeks_newest() && is_backup_unreachable(survey)
 }
 
 pub(super) fn is_backup_unreachable(survey: &Survey) -> bool {

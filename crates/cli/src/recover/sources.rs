@@ -1,45 +1,33 @@
-//! Examines everything that a cluster could be recovered from. Changes nothing.
+//! Opens the sources that the command line names, and sets up the [`Surveyor`] with them. Changes nothing.
 
 use super::{Options, revisions};
 use crate::local_member::LocalMember;
 use crate::privileges::read_as_operator;
-use anyhow::{Context, bail, ensure};
-use quorate::archive::{ArchiveConfig, ArchiveError, Catalog};
+use anyhow::{Context, anyhow, bail, ensure};
+use quorate::archive::ArchiveConfig;
 use quorate::recovery::{
-    self, Activity, Condition, Data, LogSummary, Source, SourceId, Survey, Unreachable, inspect,
+    self, Condition, Data, LogSummary, Probe, RecoveryError, Source, SourceId, Surveyor, inspect,
 };
 use quorate::storage::{Disk, OfflineDirectory, OfflineError, OsDisk};
 use quorate_ctl::output;
 use quorate_server::{Backup, HashCheck};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Seek};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::task::{block_in_place, spawn_blocking};
+use tokio::task::block_in_place;
 
-/// The members, the continuous backup, and the paths that the operator has named.
+/// The local member, the continuous backup, and the paths that the operator has named.
 pub(super) struct Sources {
     pub(super) client: recovery::LocalMember,
-    member: LocalMember,
     pub(super) backup: Option<BackupLocation>,
-    backup_timeout: Duration,
-    requested_lineage: Option<u64>,
-    /// The latest state in the member's own backup location, if `--source` names another one.
-    replaced_backup: Option<Source>,
-    /// True if the last survey has reached all members, and none of them belongs to a cluster in the backup.
-    is_written_elsewhere: bool,
-    /// The backup's lineages or the reason why it is unreachable, once it has been examined.
-    lineages: Option<Result<Catalog, String>>,
-    /// The time at which the backup was last examined.
-    examined_at: Instant,
-    /// The wait before it is examined again.
-    backup_pause: Duration,
-    abandoned: BTreeSet<String>,
+    /// True if the examined backup location is the one to which the local member writes.
+    pub(super) examines_own_backup: bool,
     /// By the name on the command line.
-    pub(super) paths: BTreeMap<String, (LocalCopy, Data)>,
+    pub(super) paths: BTreeMap<String, LocalCopy>,
 }
 
 /// The continuous backup. It is read with the permissions of whoever has chosen its location.
@@ -70,171 +58,83 @@ pub(super) enum LocalCopy {
 
 impl Sources {
     /// Reads the files and directories on the command line.
-    pub(super) fn open(member: &LocalMember, options: &Options) -> anyhow::Result<Self> {
+    pub(super) fn open(member: &LocalMember, options: &Options) -> anyhow::Result<(Self, Surveyor)> {
         let (locations, paths): (Vec<_>, Vec<_>) =
             options.source.iter().partition(|name| is_backup_location(name));
+        let backup = select_backup(member, options, &locations)?;
+        let mut client = member.recovery_client();
+        client.backup = backup.as_ref().map(|backup| backup.config.clone());
+
+        let mut surveyor = Surveyor::new(client.clone());
+        surveyor.abandoned = options.abandon.iter().cloned().collect();
+        surveyor.requested_lineage = options.lineage;
+        surveyor.backup_timeout = options.backup_timeout;
+        surveyor.probe = Some(client_port_probe(member.clone()));
+        if backup.as_ref().is_some_and(|backup| backup.is_from_command_line) {
+            surveyor.with_backup_access = |read| read_as_operator(read);
+            if let Some(own) = own_backup(member, options) {
+                let replaced = block_in_place(|| describe_replaced_backup(&own, options.backup_timeout));
+                surveyor.copies.extend(replaced);
+            }
+        }
+
+        let both = client.backup.as_ref().zip(member.options.backup.as_ref());
         let mut sources = Self {
-            client: member.recovery_client(),
-            member: member.clone(),
-            backup: select_backup(member, options, &locations)?,
-            backup_timeout: options.backup_timeout,
-            requested_lineage: options.lineage,
-            replaced_backup: None,
-            is_written_elsewhere: false,
-            lineages: None,
-            examined_at: Instant::now(),
-            backup_pause: Duration::ZERO,
-            abandoned: options.abandon.iter().cloned().collect(),
+            examines_own_backup: both.is_some_and(|(examined, own)| is_same_location(examined, own)),
+            client,
+            backup,
             paths: BTreeMap::new(),
         };
-        if sources
-            .backup
-            .as_ref()
-            .is_some_and(|backup| backup.is_from_command_line)
-            && let Some(own) = own_backup(member, options)
-        {
-            sources.replaced_backup =
-                block_in_place(|| describe_replaced_backup(&own, options.backup_timeout));
-        }
         for name in paths {
-            sources.add_path(name)?;
+            sources.add_path(name, &mut surveyor)?;
         }
-        Ok(sources)
-    }
-
-    /// True if the examined backup location is the one to which the local member writes.
-    pub(super) fn examines_own_backup(&self) -> bool {
-        let both = self.backup.as_ref().zip(self.member.options.backup.as_ref());
-        both.is_some_and(|(examined, own)| is_same_location(&examined.config, own))
+        Ok((sources, surveyor))
     }
 
     /// Reads a snapshot file or a data directory, and includes it in later surveys.
-    pub(super) fn add_path(&mut self, name: &str) -> anyhow::Result<()> {
-        if !self.paths.contains_key(name) {
-            let examine = || {
-                let copy = LocalCopy::open(name)?;
-                let data = copy.describe()?;
-                anyhow::Ok((copy, data))
-            };
-            let examined = block_in_place(|| read_as_operator(examine))
-                .with_context(|| format!("cannot use {name:?} as a source"))?;
-            self.paths.insert(name.to_owned(), examined);
+    pub(super) fn add_path(&mut self, name: &str, surveyor: &mut Surveyor) -> anyhow::Result<()> {
+        if self.paths.contains_key(name) {
+            return Ok(());
         }
+        let examine = || {
+            let copy = LocalCopy::open(name)?;
+            let data = copy.describe()?;
+            anyhow::Ok((copy, data))
+        };
+        let (copy, data) = block_in_place(|| read_as_operator(examine))
+            .with_context(|| format!("cannot use {name:?} as a source"))?;
+        self.paths.insert(name.to_owned(), copy);
+        surveyor.copies.push(Source {
+            id: SourceId::Path(name.to_owned()),
+            data,
+        });
+        // The order of the flags must not affect the plan.
+        surveyor.copies.sort_by(|one, other| one.id.cmp(&other.id));
         Ok(())
     }
+}
 
-    /// Makes the next survey examine the backup again, unless that would only repeat a timeout.
-    pub(super) fn refresh_backup(&mut self) {
-        // In a drill, the original cluster keeps extending its backup, so no plan would ever stay valid.
-        if !self.is_written_elsewhere {
-            self.lineages.take_if(|lineages| lineages.is_ok());
-        }
-    }
-
-    /// Like [`Self::refresh_backup`], but first gives a running cluster the time to extend the backup.
-    pub(super) fn watch_backup(&mut self) {
-        self.backup_pause = WATCH_TIME.saturating_sub(self.examined_at.elapsed());
-        self.refresh_backup();
-    }
-
-    pub(super) async fn survey(&mut self) -> anyhow::Result<Survey> {
-        let mut survey = self.survey_once().await?;
-        if survey.backup_ahead().is_some() {
-            // The members may have written those entries since they reported. The backup is not read again.
-            survey = self.survey_once().await?;
-            survey.was_backup_read_first = true;
-        }
-        Ok(survey)
-    }
-
-    async fn survey_once(&mut self) -> anyhow::Result<Survey> {
-        if self.lineages.is_none() {
-            self.examined_at = Instant::now();
-        }
-        let (mut survey, lineages) = tokio::try_join!(self.survey_members(), self.survey_backup())?;
-        survey.abandoned.clone_from(&self.abandoned);
-        survey.requested_lineage = self.requested_lineage;
-        match self.lineages.insert(lineages).clone() {
-            Ok(catalog) => {
-                survey.external = catalog.sources_for(&survey);
-                self.is_written_elsewhere = is_written_elsewhere(&survey);
-                survey.external.extend(self.replaced_backup.clone());
-            }
-            Err(reason) => survey.unreachable.push(Unreachable {
-                id: SourceId::Backup(None),
-                reason,
-                is_older_release: false,
-            }),
-        }
-        survey
-            .external
-            .extend(self.paths.iter().map(|(name, (_, data))| Source {
-                id: SourceId::Path(name.clone()),
-                data: data.clone(),
-            }));
-        Ok(survey)
-    }
-
-    async fn survey_members(&self) -> anyhow::Result<Survey> {
-        let started = Instant::now();
-        let mut survey = self.client.survey_for_plan().await?;
-        while has_leader_without_quorum(&survey) && started.elapsed() < LEADER_TIMEOUT {
-            tokio::time::sleep(RETRY_PAUSE).await;
-            survey = self.client.survey_for_plan().await?;
-        }
-        let deadline = Instant::now() + CLIENT_PORT_TIMEOUT;
-        self.member.check_client_ports(&mut survey, deadline.into()).await;
-        Ok(survey)
-    }
-
-    async fn survey_backup(&self) -> anyhow::Result<Result<Catalog, String>> {
-        if let Some(lineages) = &self.lineages {
-            return Ok(lineages.clone());
-        }
-        let Some(backup) = self.backup.clone() else {
-            return Ok(Ok(Catalog::default()));
-        };
-        tokio::time::sleep(self.backup_pause).await;
-        let url = backup.config.url();
-        let timeout = self.backup_timeout;
-        let requested = self.requested_lineage;
-        match spawn_blocking(move || backup.read(|config| config.catalog(requested, timeout))).await? {
-            // A volume that is not mounted looks like this too.
-            Ok(lineages) if lineages.is_empty() => {
-                Ok(Err(format!("{url} contains no backup, or is not mounted")))
-            }
-            Ok(lineages) => Ok(Ok(lineages)),
-            Err(ArchiveError::Bucket(error)) => Ok(Err(format!("{url}: {error}"))),
-            Err(error) => bail!(
-                "cannot read the continuous backup at {url}: {error}. Use --key-file to select a key, or \
-                 --ignore-backup to recover without the writes that only the backup has"
-            ),
-        }
+/// Adds the flags that help to the error of a survey.
+pub(super) fn with_advice(error: RecoveryError) -> anyhow::Error {
+    if matches!(error, RecoveryError::Backup { .. }) {
+        anyhow!(
+            "{error}. Use --key-file to select a key, or --ignore-backup to recover without the writes that only \
+             the backup has"
+        )
+    } else {
+        error.into()
     }
 }
 
-/// A member believes in a lost leader until its election timeout, and the cluster would look healthy until then.
-fn has_leader_without_quorum(survey: &Survey) -> bool {
-    let serving = survey
-        .reports
-        .values()
-        .filter(|report| report.activity == Activity::Serving);
-    let memberships = Vec::from_iter(serving.filter_map(|report| report.current()?.membership.as_ref()));
-    let is_serving = |voter| memberships.iter().any(|(node, _)| *node == voter);
-    memberships
-        .iter()
-        .any(|(_, members)| !members.has_quorum(is_serving))
-}
-
-fn is_written_elsewhere(survey: &Survey) -> bool {
-    let is_writer = |cluster| {
-        survey
-            .external
-            .iter()
-            .any(|lineage| lineage.data.cluster() == Some(cluster))
-    };
-    let mut clusters = survey.reports.values().filter_map(|report| report.cluster());
-    super::show::unreachable_members(survey).is_empty() && !clusters.any(is_writer)
+fn client_port_probe(member: LocalMember) -> Probe {
+    Box::new(move |mut survey| {
+        let member = member.clone();
+        Box::pin(async move {
+            let deadline = Instant::now() + CLIENT_PORT_TIMEOUT;
+            member.check_client_ports(&mut survey, deadline.into()).await;
+            survey
+        })
+    })
 }
 
 fn own_backup(member: &LocalMember, options: &Options) -> Option<ArchiveConfig> {
@@ -390,10 +290,5 @@ fn describe_file(path: &Path) -> anyhow::Result<Data> {
 
 /// The name of standard input as a source.
 pub(super) const STDIN: &str = "-";
-/// Several default election timeouts. A leader that outlasts it has a quorum that this machine cannot reach.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
-/// Several uploads of a busy cluster. Waiting for the heartbeat of an idle one would delay a failover too much.
-const WATCH_TIME: Duration = Duration::from_secs(3);
 /// Equal to the survey's timeout for a peer port.
 const CLIENT_PORT_TIMEOUT: Duration = Duration::from_millis(1500);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);

@@ -36,6 +36,7 @@ pub(super) fn after_start(settings: &Settings, data_dir: &Path, started: &Result
             StartError::Damaged { .. }
             | StartError::DataLost { .. }
             | StartError::Join(_)
+            | StartError::Refused { .. }
             | StartError::RestoreConflict(_),
         ) => settings.record_if_vacant(data_dir),
         Err(_) => {}

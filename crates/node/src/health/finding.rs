@@ -252,7 +252,7 @@ causes! {
          the clients, and choose one cluster with `quorate::recovery`.",
         server: "Each cluster may have acknowledged writes that the other lacks, so keep all data directories. Stop \
          the clients, and choose one cluster with `quorate recover` on a member's machine.";
-    /// The cluster has a leader, but lacks committed entries that its continuous backup has. Only a survey finds this.
+    /// The cluster has a leader, but lacks committed entries that its continuous backup has.
     RolledBack = "rolled_back",
         "Stop the clients, and restore the backup with `quorate::recovery`. To keep the members' data \
          instead, configure a new backup location.",
@@ -312,6 +312,13 @@ causes! {
     ClientLockedOut = "client_locked_out",
         "Renew the certificate with `quorate credentials issue USER` or with your own CA, and restart the client. \
          If the client should no longer have access, revoke its certificate.";
+    /// The member has started with older data than the continuous backup has, and no member with newer data is running.
+    BehindBackup = "behind_backup",
+        "Start any stopped members. If their data is lost, or all members were restored from older copies, restore the backup \
+         with `quorate::recovery`, or with `Config::restore_archive` in an unmanaged cluster. To discard the newer \
+         writes instead, restart the members with a new backup location.",
+        server: "Start any stopped members. If their data is lost, or all members were restored from older copies, run \
+         `quorate recover`. To discard the newer writes instead, restart the members with a new backup location.";
 }
 
 impl Finding {

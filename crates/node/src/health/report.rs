@@ -82,10 +82,12 @@ pub struct BackupReport {
     /// The data directory ID that every leader lists in its log chunks, even after that member has left.
     pub shared_directory: Option<Incarnation>,
     /// The previous writer's lineage and last chunk number when this cluster first saw them. Releases before 0.2.3
-    /// report neither this field nor the following one.
+    /// report neither this field nor the following ones.
     pub first_seen_end: Option<(u64, u64)>,
     /// Identifies the machine, network namespace and data directory path in which the member runs.
     pub seat: Option<u64>,
+    /// A lineage with committed entries that differ from this cluster's.
+    pub diverged_lineage: Option<u64>,
 }
 
 /// What a member hears of another.
@@ -139,6 +141,7 @@ impl Report {
                 .first_seen_end
                 .map_or(Vec::new(), |end| vec![end.0, end.1]),
             backup_seat: self.backup.seat,
+            backup_diverged_lineage: self.backup.diverged_lineage,
             backup_shared_directory: self.backup.shared_directory.map(|id| id.0.to_le_bytes().to_vec()),
             predecessor: self.backup.predecessor.map_or(Vec::new(), |it| {
                 let end = it.end.into_iter().flat_map(<[u64; 2]>::from);
@@ -213,6 +216,7 @@ impl Report {
                 lag: Duration::from_micros(wire.backup_lag),
                 first_seen_end: wire.backup_first_seen_end.first_chunk().map(|&[a, b]| (a, b)),
                 seat: wire.backup_seat,
+                diverged_lineage: wire.backup_diverged_lineage,
                 predecessor: wire.predecessor.split_first().map(|(cluster, end)| Predecessor {
                     cluster: ClusterId(*cluster),
                     end: end.first_chunk().map(|[lineage, last]| (*lineage, *last)),
@@ -293,6 +297,8 @@ struct WireReport {
     backup_first_seen_end: Vec<u64>,
     #[prost(fixed64, optional, tag = "41")]
     backup_seat: Option<u64>,
+    #[prost(uint64, optional, tag = "42")]
+    backup_diverged_lineage: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

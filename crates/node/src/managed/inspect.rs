@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_raft::{Configuration, GroupId, Status};
+use quorate_raft::{Configuration, Status};
 use quorate_wal::Disk;
 
 use super::Directory;
@@ -18,7 +18,7 @@ use crate::codec::frame::ClusterId;
 use crate::source::{Condition, Data, LogSummary, Slot};
 use crate::storage::ancestry::Ancestry;
 use crate::storage::layout::{self, Contents};
-use crate::storage::outline::Outline;
+use crate::storage::outline::{GROUP, Outline};
 use crate::storage::{ProgressFile, StorageError, WAL_DIR, identity};
 
 /// The reason why a data directory cannot be described.
@@ -95,6 +95,7 @@ pub fn running(disk: &Arc<dyn Disk>, cluster: ClusterId, status: &Status) -> Res
         revision: None,
         required_bytes: required_bytes(disk, &contents(disk)?),
         current_at: None,
+        directories: Vec::new(),
     })
 }
 
@@ -143,6 +144,7 @@ pub fn copy(disk: &Arc<dyn Disk>) -> Result<Option<Data>, StorageError> {
         revision: None,
         required_bytes: required_bytes(disk, &contents) + outline.tail_bytes,
         current_at: None,
+        directories: Vec::new(),
     }))
 }
 
@@ -164,7 +166,5 @@ fn unlocked(disk: &Arc<dyn Disk>) -> Directory {
     Directory::new(Arc::clone(disk), ".".to_owned(), Box::new(|| Ok(Box::new(()))))
 }
 
-/// The Raft group of every member.
-pub(super) const GROUP: GroupId = GroupId(1);
 /// Limits the size of a report. Logs that diverged in an earlier term differ in the later ones too.
 const MAX_TERMS: usize = 64;

@@ -63,9 +63,7 @@ use crate::codec::MemberContext;
 pub use crate::codec::standby::is_standby;
 pub use directory::{Directory, Lock};
 pub use joiner::{Assignment, Backup, JoinDecision, Joiner, Wait};
-pub use lifecycle::{
-    Actions, BackupCheck, BackupFailure, BackupReader, Blocker, Conflict, Inputs, Lifecycle, Next, Stop,
-};
+pub use lifecycle::{Actions, Blocker, Inputs, Lifecycle, Next, Stop};
 pub use manual_change::ListConflict;
 pub use members_file::{Recovery, Wanted, WantedError, WantedMember};
 pub use old_data::{Examination, is_intact};

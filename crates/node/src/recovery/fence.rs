@@ -21,7 +21,7 @@ use quorate_raft::NodeId;
 
 use crate::codec::frame::ClusterId;
 use crate::storage::ancestry::Attempt;
-use crate::storage::whole_file;
+use crate::storage::metadata::{Corruption, MetadataFile, sealed};
 
 /// A member's promise not to run its old node until a recovery has decided what happens to its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +54,13 @@ pub struct Rejoin {
 impl Fence {
     /// The name of the file.
     pub const FILE: &str = "FENCE";
+    pub(crate) const METADATA: MetadataFile<Self> = MetadataFile {
+        name: Self::FILE,
+        title: "quorate fence",
+        format: 2,
+        max_bytes: 1 << 20,
+        parse: |file| Self::parse(file.text).ok_or(Corruption::MalformedLine),
+    };
 
     pub(super) fn new(attempt: Attempt) -> Self {
         Self {
@@ -103,12 +110,16 @@ impl Fence {
             lines.extend(rejoin.peers.iter().map(|address| format!("peer {address}\n")));
         }
         let version = if self.requests.is_empty() { 1 } else { 2 };
-        whole_file::sealed(format!("{TITLE}format {version}\n{}", lines.concat()))
+        sealed(format!(
+            "{}\nformat {version}\n{}",
+            Self::METADATA.title,
+            lines.concat()
+        ))
     }
 
     pub(super) fn parse(text: &str) -> Option<Self> {
         let hex = |digits| u64::from_str_radix(digits, 16).ok();
-        let mut lines = text.strip_prefix(TITLE)?.lines().skip(1);
+        let mut lines = text.lines().skip(2);
         let (number, nonce) = lines.next()?.strip_prefix("attempt ")?.split_once(' ')?;
         let mut fence = Self::new(Attempt::parse(number, nonce)?);
         for line in lines {
@@ -140,9 +151,7 @@ impl Fence {
                 _ => {}
             }
         }
-        // This verifies the version and the checksum, and rejects unknown lines.
+        // This verifies the frame, and rejects unknown lines.
         (fence.format() == text).then_some(fence)
     }
 }
-
-const TITLE: &str = "quorate fence\n";

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use super::{Build, BuildInput, Condition, Fence, Instruction, MemberReport, Rejoin, Slot};
 use crate::managed::Directory;
 use crate::storage::ancestry::{Ancestry, Attempt};
+use crate::storage::metadata::Reading;
 use crate::storage::predecessor::Predecessor;
 use crate::storage::{StorageError, identity, whole_file};
 use crate::succession::Invitation;
@@ -77,12 +78,15 @@ impl Participant {
     /// Reads the fence, and changes nothing. Use the result only to [describe](Self::describe) a stopped member.
     ///
     /// # Errors
-    /// Fails if the disk fails.
+    /// Fails if the disk fails, or a later release has written the fence.
     pub fn read(directory: Arc<Directory>) -> Result<Self, StorageError> {
-        let bytes = whole_file::read(directory.disk().as_ref(), Fence::FILE, MAX_FENCE_BYTES)?;
-        // A corrupt file still fences the member, and any attempt can take it over.
-        let lowest = Fence::new(Attempt { number: 0, nonce: 0 });
-        let fence = bytes.map(|bytes| Fence::parse(&String::from_utf8_lossy(&bytes)).unwrap_or(lowest));
+        let fence = match Fence::METADATA.read(directory.disk().as_ref())? {
+            Reading::Missing => None,
+            Reading::Intact(fence) => Some(fence),
+            // A corrupt file still fences the member, and any attempt can take it over.
+            Reading::Corrupt(_) => Some(Fence::new(Attempt { number: 0, nonce: 0 })),
+            Reading::Newer(error) => return Err(error),
+        };
         Ok(Self {
             directory,
             fence,
@@ -339,4 +343,3 @@ impl Participant {
 
 /// Far more attempts than can end while one instruction is in flight.
 const MAX_FINISHED: usize = 64;
-const MAX_FENCE_BYTES: usize = 1 << 20;

@@ -184,6 +184,12 @@ impl Intent {
     pub fn is_point_in_time(&self) -> bool {
         matches!(self, Self::PointInTime(_))
     }
+
+    /// True unless the operator has selected one exact state.
+    #[must_use]
+    pub fn seeks_newest(&self) -> bool {
+        matches!(self, Self::Repair | Self::Keep(SourceId::Member(..)))
+    }
 }
 
 impl Plan {

@@ -4,8 +4,8 @@
 //!
 //! The backup has only committed entries, and every quorum includes a member that stores them. A quorum without them
 //! therefore proves the loss, provided that it was asked after the backup was read. Once the members' logs have grown
-//! past the end of the backup, their summaries may no longer show the difference. The leader, which compares checksums,
-//! then still reports that it cannot continue the backup.
+//! past the end of the backup, their summaries may no longer show the difference. The leader then finds it by
+//! comparing checksums, and the members report that lineage.
 
 use super::{LogSummary, Source, SourceId, Survey};
 
@@ -22,6 +22,15 @@ impl Survey {
             .filter(|source| matches!(source.id, SourceId::Backup(_)));
         let newest = lineages.clone().max_by_key(|source| &source.id)?;
         let cluster = newest.data.cluster()?;
+        let mut serving = self.reports.values().filter(|report| report.serves(cluster));
+        if serving.any(|report| {
+            report
+                .diverged_lineage
+                .is_some_and(|it| newest.id == SourceId::Backup(Some(it)))
+        }) {
+            return Some(newest);
+        }
+
         // If a copy of the cluster has written one lineage, the members may be continuing another.
         let mut logs = lineages
             .filter_map(|source| source.data.log.as_ref())

@@ -83,6 +83,8 @@ pub struct MemberReport {
     pub waiting: Option<String>,
     /// The release of the process. Empty if the member is stopped.
     pub version: String,
+    /// A lineage of the continuous backup in which a leader has found other committed entries than its own.
+    pub diverged_lineage: Option<u64>,
 }
 
 /// What a member's process is doing.

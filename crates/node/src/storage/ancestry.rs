@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_raft::{EntryId, Index, Term};
 use quorate_wal::Disk;
 
+use super::metadata::{Corruption, MetadataFile};
 use super::{StorageError, whole_file};
 use crate::codec::frame::ClusterId;
 
@@ -123,14 +124,14 @@ impl Ancestry {
             lines.push(format!("ancestor {cluster} {last}\n"));
         }
         lines.extend(self.peers.iter().map(|address| format!("peer {address}\n")));
-        whole_file::sealed(format!("{HEAD}{}", lines.concat()))
+        METADATA.text_of(&lines.concat())
     }
 
     /// Parses the result of [`Self::format`]. Returns `None` for any other text.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut ancestry = Self::default();
-        for line in text.strip_prefix(HEAD)?.lines() {
+        for line in text.lines() {
             match Vec::from_iter(line.split(' '))[..] {
                 ["start", entry, revision] => {
                     ancestry.first_entry = parse_entry(entry)?;
@@ -149,17 +150,16 @@ impl Ancestry {
                 _ => {}
             }
         }
-        // This verifies the checksum, and rejects unknown lines.
+        // This verifies the frame, and rejects unknown lines.
         (ancestry.format() == text).then_some(ancestry)
     }
 
     /// Reads the file. A missing or corrupt one gives the default, which accounts for nothing and so discards nothing.
     ///
     /// # Errors
-    /// Fails if the disk fails.
+    /// Fails if the disk fails, or a later release has written the file.
     pub fn read(disk: &dyn Disk) -> Result<Self, StorageError> {
-        let bytes = whole_file::read(disk, FILE, MAX_BYTES)?.unwrap_or_default();
-        Ok(Self::parse(&String::from_utf8_lossy(&bytes)).unwrap_or_default())
+        Ok(METADATA.read(disk)?.unless_corrupt()?.unwrap_or_default())
     }
 
     /// Durably replaces the file.
@@ -176,6 +176,12 @@ fn parse_entry(text: &str) -> Option<EntryId> {
     Some(EntryId::new(Index(index.parse().ok()?), Term(term.parse().ok()?)))
 }
 
-const HEAD: &str = "quorate ancestry\nformat 1\n";
+pub(crate) const METADATA: MetadataFile<Ancestry> = MetadataFile {
+    name: FILE,
+    title: "quorate ancestry",
+    format: 1,
+    max_bytes: MAX_BYTES,
+    parse: |file| Ancestry::parse(file.text).ok_or(Corruption::MalformedLine),
+};
 /// Enough for more than 10,000 recoveries.
 const MAX_BYTES: usize = 1 << 20;

@@ -8,11 +8,12 @@
 //! crc32c 1a2b3c4d                              (of all lines above)
 //! ```
 //!
-//! Format 2 has the additional line `seen LINEAGE CHUNK` before `backup`. It is written only if that line is needed,
-//! because releases before 0.2.3 ignore such a file.
+//! Format 2 can have the additional lines `seen LINEAGE CHUNK` and `diverged LINEAGE` before `backup`. It is written
+//! only if one of them is needed, because releases before 0.2.3 ignore such a file.
 
 use quorate_wal::Disk;
 
+use super::metadata::{Corruption, MetadataFile, sealed};
 use super::{StorageError, whole_file};
 
 /// The name of the file.
@@ -36,22 +37,29 @@ pub struct Archived {
     /// The previous writer's lineage and last chunk number when this cluster first saw them. If the backup has grown
     /// since, this cluster is a copy and must not take it over.
     pub first_seen_end: Option<(u64, u64)>,
+    /// A lineage with committed entries that differ from this cluster's. Log compaction would erase that evidence.
+    pub diverged_lineage: Option<u64>,
 }
 
 impl Archived {
     /// Reads the file. One that cannot be used counts as missing: the other members and the backup know most of it.
     #[must_use]
     pub fn read(disk: &dyn Disk) -> Option<Self> {
-        let text = whole_file::read(disk, FILE, MAX_BYTES).ok()??;
-        let (first_seen_end, lines) = match whole_file::unsealed(&text, TITLE, 2) {
-            Ok(lines) => (Some(numbers::<2>(lines.first()?)?.into()), lines[1..].to_vec()),
-            Err(_) => (None, whole_file::unsealed(&text, TITLE, 1).ok()?),
+        METADATA.read(disk).ok()?.intact()
+    }
+
+    fn from_lines(lines: &[&str]) -> Option<Self> {
+        let mut lines = lines.iter().copied().peekable();
+        let first_seen_end = match lines.next_if(|line| line.starts_with("seen ")) {
+            Some(line) => Some(numbers::<2>(line)?.into()),
+            None => None,
         };
-        let [url_checksum, safe, began, current] = numbers(lines.first()?)?;
-        let points = lines[1..]
-            .iter()
-            .map(|line| numbers(line))
-            .collect::<Option<_>>()?;
+        let diverged_lineage = match lines.next_if(|line| line.starts_with("diverged ")) {
+            Some(line) => Some(numbers::<1>(line)?[0]),
+            None => None,
+        };
+        let [url_checksum, safe, began, current] = numbers(lines.next()?)?;
+        let points = lines.map(numbers).collect::<Option<_>>()?;
         Some(Self {
             url_checksum: url_checksum.try_into().ok()?,
             safe,
@@ -59,6 +67,7 @@ impl Archived {
             current,
             points,
             first_seen_end,
+            diverged_lineage,
         })
     }
 
@@ -67,18 +76,24 @@ impl Archived {
     /// # Errors
     /// If the disk fails.
     pub fn write(&self, disk: &dyn Disk) -> Result<(), StorageError> {
-        let head = match self.first_seen_end {
-            Some((lineage, last)) => format!("format 2\nseen {lineage} {last}"),
-            None => "format 1".to_owned(),
-        };
+        let mut optional = String::new();
+        optional.extend(
+            self.first_seen_end
+                .map(|(lineage, last)| format!("seen {lineage} {last}\n")),
+        );
+        optional.extend(
+            self.diverged_lineage
+                .map(|lineage| format!("diverged {lineage}\n")),
+        );
+        let format = if optional.is_empty() { 1 } else { 2 };
         let mut text = format!(
-            "{TITLE}\n{head}\nbackup {} {} {} {}\n",
-            self.url_checksum, self.safe, self.began, self.current
+            "{}\nformat {format}\n{optional}backup {} {} {} {}\n",
+            METADATA.title, self.url_checksum, self.safe, self.began, self.current
         );
         let line =
             |[index, revision, time, since]: &[u64; 4]| format!("point {index} {revision} {time} {since}\n");
         text.extend(self.points.iter().map(line));
-        whole_file::replace(disk, FILE, &whole_file::sealed(text))
+        whole_file::replace(disk, FILE, &sealed(text))
     }
 }
 
@@ -88,8 +103,13 @@ fn numbers<const N: usize>(line: &str) -> Option<[u64; N]> {
     numbers.collect::<Option<Vec<_>>>()?.try_into().ok()
 }
 
-const TITLE: &str = "quorate archived";
-const MAX_BYTES: usize = 2 << 20;
+pub(super) const METADATA: MetadataFile<Archived> = MetadataFile {
+    name: FILE,
+    title: "quorate archived",
+    format: 2,
+    max_bytes: 2 << 20,
+    parse: |file| Archived::from_lines(&file.lines).ok_or(Corruption::MalformedLine),
+};
 
 #[cfg(test)]
 mod tests {
@@ -113,6 +133,22 @@ mod tests {
     }
 
     #[test]
+    fn diverged_lineage_is_stored_in_format_2() {
+        let disk = quorate_wal::MemDisk::new();
+        let archived = Archived {
+            diverged_lineage: Some(3),
+            ..Archived::default()
+        };
+        archived.write(&disk).unwrap();
+        let text = whole_file::read(&disk, FILE, 999).unwrap().unwrap();
+        assert_eq!(
+            text,
+            include_bytes!("../../tests/golden/archived-v2-diverged.txt")
+        );
+        assert_eq!(Archived::read(&disk), Some(archived));
+    }
+
+    #[test]
     fn the_file_has_the_text_of_its_first_version_and_no_cut_one_counts() {
         let disk = quorate_wal::MemDisk::new();
         let points = vec![[95, 41, 1802, 1]];
@@ -122,7 +158,7 @@ mod tests {
             began: 1800,
             current: 1803,
             points,
-            first_seen_end: None,
+            ..Archived::default()
         };
         archived.write(&disk).unwrap();
         assert_eq!(

@@ -299,7 +299,12 @@ pub enum StorageError {
 impl StorageError {
     /// Adds the data directory path to an error whose message contains only relative paths.
     #[must_use]
-    pub fn within(self, directory: &str) -> Self {
+    pub fn within(mut self, directory: &str) -> Self {
+        if let Self::NewerFormat { directory: named, .. } = &mut self
+            && named == super::metadata::UNNAMED
+        {
+            directory.clone_into(named);
+        }
         if self.names_directory() || matches!(self, Self::Locked(_)) {
             return self;
         }

@@ -55,7 +55,7 @@ pub fn salvaged(disk: &Arc<dyn Disk>) -> (Arc<dyn Disk>, Vec<FlippedBit>) {
 fn in_small_files(disk: &dyn Disk) -> Vec<FlippedBit> {
     let flipped = |name: &str| {
         let text = whole_file::read(disk, name, MAX_CORRECTED).ok()??;
-        Some(whole_file::flipped_bit(&text)?.in_file(Path::new(name), 0))
+        Some(super::metadata::flipped_bit(&text)?.in_file(Path::new(name), 0))
     };
     let names = [identity::FILE, peers::FILE, progress::FILE, starts::FILE];
     names.into_iter().filter_map(flipped).collect()

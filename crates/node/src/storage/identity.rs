@@ -21,8 +21,9 @@ use quorate_wal::Disk;
 
 #[allow(deprecated, reason = "released names stay available")]
 pub use super::compat::{has_lost_files, used_by};
+use super::metadata::{self, MetadataFile, Verified, corrected};
+pub use super::metadata::{Corruption, ParseError};
 use super::watermark::Watermark;
-pub use super::whole_file::{Corruption, ParseError};
 use super::{StorageError, layout, refuse_data_store, whole_file};
 use crate::codec::Incarnation;
 use crate::codec::frame::ClusterId;
@@ -49,14 +50,13 @@ pub(super) fn establish(
     directory: &str,
     expected: Identity,
 ) -> Result<Identity, StorageError> {
-    let Some(text) = read(disk)? else {
+    let Some(found) = METADATA.read(disk)?.require_intact(directory, corrupt)? else {
         refuse_data_store(disk, directory)?;
         Watermark::remove(disk, |_| true)?;
         Watermark::of_setup(expected.incarnation).write(disk)?;
         write(disk, expected)?;
         return Ok(expected);
     };
-    let found = parse(&text).map_err(|error| unusable(error, directory))?;
     let mismatch = |what, expected: String, found: String| StorageError::Foreign {
         directory: directory.to_owned(),
         what,
@@ -79,24 +79,18 @@ pub(super) fn establish(
 
 /// The owner of a directory, unless its identity is missing, unreadable or damaged.
 pub fn owner(disk: &dyn Disk) -> Option<Identity> {
-    parse_corrected(read(disk).ok()??).ok()
+    parse_corrected(METADATA.read_bytes(disk).ok()??).ok()
 }
 
 /// Returns the cluster and member ID if their lines are well-formed, even if the checksum does not match.
 pub(crate) fn salvage(disk: &dyn Disk) -> Result<Option<(ClusterId, NodeId)>, StorageError> {
-    let text = corrected(read(disk)?.unwrap_or_default());
-    if let Err(error @ ParseError::Newer { .. }) = parse(&text) {
-        return Err(unusable(error, "."));
-    }
+    let text = corrected(METADATA.read_bytes(disk)?.unwrap_or_default());
+    METADATA.classify(Some(&text)).unless_corrupt()?;
     let text = String::from_utf8_lossy(&text);
     let lines = Vec::from_iter(text.lines());
-    let cluster = whole_file::field(&lines, "cluster").and_then(|hex| u64::from_str_radix(hex, 16).ok());
-    let node = whole_file::field(&lines, "node").and_then(|digits| digits.parse().ok());
+    let cluster = metadata::field(&lines, "cluster").and_then(|hex| u64::from_str_radix(hex, 16).ok());
+    let node = metadata::field(&lines, "node").and_then(|digits| digits.parse().ok());
     Ok(cluster.map(ClusterId).zip(node.map(NodeId)))
-}
-
-fn read(disk: &dyn Disk) -> Result<Option<Vec<u8>>, StorageError> {
-    whole_file::read(disk, FILE, MAX_BYTES)
 }
 
 /// True for the entries of a data directory that can hold data of a node. A subdirectory can hold foreign files too:
@@ -119,7 +113,7 @@ pub const SET_ASIDE: &str = "set-aside";
 
 /// Refuses a directory that a node uses already.
 pub(super) fn refuse_used(disk: &dyn Disk, directory: &str) -> Result<(), StorageError> {
-    match read(disk)? {
+    match METADATA.read_bytes(disk)? {
         None => Ok(()),
         Some(_) => Err(StorageError::NotEmpty {
             directory: directory.to_owned(),
@@ -134,8 +128,8 @@ pub(crate) fn write(disk: &dyn Disk, identity: Identity) -> Result<(), StorageEr
 }
 
 fn format(identity: Identity) -> String {
-    whole_file::sealed(format!(
-        "{TITLE}\nformat {FORMAT}\ncluster {}\nnode {}\nincarnation {}\n",
+    METADATA.text_of(&format!(
+        "cluster {}\nnode {}\nincarnation {}\n",
         identity.cluster, identity.node.0, identity.incarnation
     ))
 }
@@ -153,21 +147,13 @@ pub fn parse_corrected(text: Vec<u8>) -> Result<Identity, ParseError> {
 /// # Errors
 /// [`StorageError::Identity`] if the file is corrupt, or [`StorageError::NewerFormat`].
 pub fn parse_in(directory: &str, text: Vec<u8>) -> Result<Identity, StorageError> {
-    parse(&corrected(text)).map_err(|error| unusable(error, directory))
+    let reading = METADATA.classify(Some(&corrected(text)));
+    let identity = reading.require_intact(directory, corrupt)?;
+    Ok(identity.expect("a file with contents is not missing"))
 }
 
-pub(super) fn corrected(mut text: Vec<u8>) -> Vec<u8> {
-    if let Some(bit) = whole_file::flipped_bit(&text) {
-        bit.flip(&mut text);
-    }
-    text
-}
-
-fn unusable(error: ParseError, directory: &str) -> StorageError {
-    error.in_file(directory, FILE, |directory, problem| StorageError::Identity {
-        directory,
-        problem,
-    })
+fn corrupt(directory: String, problem: String) -> StorageError {
+    StorageError::Identity { directory, problem }
 }
 
 /// Reads the text of the file.
@@ -175,7 +161,11 @@ fn unusable(error: ParseError, directory: &str) -> StorageError {
 /// # Errors
 /// If it is corrupt, or has a newer format.
 pub fn parse(text: &[u8]) -> Result<Identity, ParseError> {
-    let mut lines = whole_file::unsealed(text, TITLE, FORMAT)?.into_iter();
+    METADATA.parse(text)
+}
+
+fn from_file(file: &Verified<'_>) -> Result<Identity, Corruption> {
+    let mut lines = file.lines.iter().copied();
     let identity = Identity {
         cluster: ClusterId(field(lines.next(), "cluster", |hex| {
             u64::from_str_radix(hex, 16)
@@ -186,8 +176,8 @@ pub fn parse(text: &[u8]) -> Result<Identity, ParseError> {
         })?),
     };
     // This compares every byte, the checksum included, and refuses anything behind it.
-    if text != format(identity).as_bytes() {
-        return Err(Corruption::Checksum.into());
+    if file.text != format(identity) {
+        return Err(Corruption::Checksum);
     }
     Ok(identity)
 }
@@ -202,13 +192,18 @@ fn field<T, E>(
     parse(value).map_err(|_| Corruption::MalformedField(name))
 }
 
-const TITLE: &str = "quorate data directory";
+pub(super) const METADATA: MetadataFile<Identity> = MetadataFile {
+    name: FILE,
+    title: "quorate data directory",
+    format: FORMAT,
+    max_bytes: 4096,
+    parse: from_file,
+};
 /// The name of the file in the data directory.
 pub const FILE: &str = "IDENTITY";
 /// The file which says that the folder `member` beside it is the server's, and not etcd's. The server checks that folder.
 pub const GUARD: &str = "GUARD";
 pub(crate) const TEMPORARY: &str = "IDENTITY.tmp";
-const MAX_BYTES: usize = 4096;
 
 #[cfg(test)]
 mod tests {
@@ -216,7 +211,7 @@ mod tests {
 
     #[test]
     fn a_newer_format_is_not_corruption() {
-        let newer = parse_in("data", format!("{TITLE}\nformat 99\n").into_bytes()).unwrap_err();
+        let newer = parse_in("data", format!("{}\nformat 99\n", METADATA.title).into_bytes()).unwrap_err();
         assert!(matches!(newer, StorageError::NewerFormat { file: FILE, .. }));
         assert_eq!(newer.damage(), None);
         assert!(newer.names_directory());

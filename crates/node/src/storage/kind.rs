@@ -15,6 +15,7 @@
 use quorate_raft::{EntryId, Index, Payload};
 use quorate_wal::Disk;
 
+use super::metadata::{Corruption, MetadataFile, Verified, field};
 use super::{LogReader, RESTORED, SEGMENTS_DIR, Snapshots, StorageError, whole_file};
 use crate::contract::{is_own, without_stamp};
 
@@ -25,17 +26,15 @@ pub const FILE: &str = "MACHINE";
 #[must_use]
 pub fn format(kind: &str) -> String {
     let kind = one_line(kind);
-    whole_file::sealed(format!("{TITLE}\nformat {FORMAT}\nkind {kind}\n"))
+    METADATA.text_of(&format!("kind {kind}\n"))
 }
 
 /// The kind that a directory has recorded.
 ///
 /// # Errors
-/// If the disk fails.
+/// Fails if the disk fails, or a later release has written the file.
 pub fn recorded(disk: &dyn Disk) -> Result<Option<String>, StorageError> {
-    let text = whole_file::read(disk, FILE, MAX_BYTES)?.unwrap_or_default();
-    let lines = whole_file::unsealed(&text, TITLE, FORMAT).unwrap_or_default();
-    Ok(whole_file::field(&lines, "kind").map(str::to_owned))
+    METADATA.read(disk)?.unless_corrupt()
 }
 
 /// Refuses a machine of another kind than the recorded one. Returns false if none is recorded.
@@ -157,6 +156,11 @@ fn other_kind(found: &str, expected: &str) -> StorageError {
     }
 }
 
+fn from_file(file: &Verified<'_>) -> Result<String, Corruption> {
+    let kind = field(&file.lines, "kind").ok_or(Corruption::MissingField("kind"))?;
+    Ok(kind.to_owned())
+}
+
 fn one_line(kind: &str) -> String {
     kind.replace(char::is_control, " ")
 }
@@ -196,9 +200,13 @@ const KINDS: [Kind; 4] = [
         start: "a `LargeStateMachine` and `Setup::with_sessions`",
     },
 ];
-const TITLE: &str = "quorate kind of machine";
-const FORMAT: u32 = 1;
-const MAX_BYTES: usize = 4096;
+pub(super) const METADATA: MetadataFile<String> = MetadataFile {
+    name: FILE,
+    title: "quorate kind of machine",
+    format: 1,
+    max_bytes: 4096,
+    parse: from_file,
+};
 const READ_BYTES: u64 = 1 << 20;
 const SESSIONS_MAGIC: &[u8] = b"QUORSES\n";
 const SESSIONS_VERSION: u8 = 1;

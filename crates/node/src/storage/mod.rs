@@ -42,6 +42,7 @@ pub mod identity;
 pub mod invariants;
 pub mod kind;
 pub mod layout;
+pub(crate) mod metadata;
 mod mixture;
 pub mod origin;
 pub(crate) mod outline;

@@ -9,6 +9,7 @@
 
 use quorate_wal::Disk;
 
+use super::metadata::{Corruption, MetadataFile, Verified};
 use super::{StorageError, whole_file};
 use crate::codec::Origin;
 
@@ -23,14 +24,16 @@ pub fn format(origin: Origin) -> Option<String> {
         Origin::Empty => "empty".to_owned(),
         Origin::Import(fingerprint) => format!("import {fingerprint:016x}"),
     };
-    Some(whole_file::sealed(format!("{HEAD}{line}\n")))
+    Some(METADATA.text_of(&format!("{line}\n")))
 }
 
 /// Reads the file. A corrupt file counts as missing, which disables the comparison of imports on this member but
 /// cannot cause an empty cluster.
 pub(crate) fn read(disk: &dyn Disk) -> Result<Origin, StorageError> {
-    let text = whole_file::read(disk, FILE, MAX_BYTES)?;
-    Ok(text.and_then(|text| parse(&text)).unwrap_or(Origin::Unrecorded))
+    Ok(METADATA
+        .read(disk)?
+        .unless_corrupt()?
+        .unwrap_or(Origin::Unrecorded))
 }
 
 /// Records an origin durably.
@@ -41,16 +44,22 @@ pub fn write(disk: &dyn Disk, origin: Origin) -> Result<(), StorageError> {
     format(origin).map_or(Ok(()), |text| whole_file::replace(disk, FILE, &text))
 }
 
-fn parse(text: &[u8]) -> Option<Origin> {
-    let text = std::str::from_utf8(text).ok()?;
-    let line = text.strip_prefix(HEAD)?.lines().next()?;
-    let origin = match line.strip_prefix("import ") {
-        Some(fingerprint) => Origin::Import(u64::from_str_radix(fingerprint, 16).ok()?),
-        None => Origin::Empty,
+fn from_file(file: &Verified<'_>) -> Result<Origin, Corruption> {
+    let origin = match file.lines[..] {
+        ["empty"] => Some(Origin::Empty),
+        [line] => line
+            .strip_prefix("import ")
+            .and_then(|fingerprint| u64::from_str_radix(fingerprint, 16).ok())
+            .map(Origin::Import),
+        _ => None,
     };
-    // This compares every byte, including the checksum.
-    (format(origin)? == text).then_some(origin)
+    origin.ok_or(Corruption::MalformedLine)
 }
 
-const HEAD: &str = "quorate origin\nformat 1\n";
-const MAX_BYTES: usize = 4096;
+pub(super) const METADATA: MetadataFile<Origin> = MetadataFile {
+    name: FILE,
+    title: "quorate origin",
+    format: 1,
+    max_bytes: 4096,
+    parse: from_file,
+};

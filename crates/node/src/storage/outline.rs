@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_raft::{Configuration, EntryId, GroupId, Index, Payload};
+use quorate_raft::{Configuration, EntryId, GroupId, Index, NodeId, Payload};
 use quorate_wal::salvage::salvage_log;
 use quorate_wal::{Disk, ReadOnlyDisk, RecoveredGroup, StoredLog};
 
@@ -14,6 +14,9 @@ use super::recovered::{SCAN_BYTES, state_of};
 use super::recovery::{LogAction, entry_id, lacks_committed, reconcile};
 use super::watermark::Watermark;
 use super::{LogReader, ProgressFile, Snapshots, StorageError, WAL_DIR, identity, refuse_mixture};
+
+/// The Raft group of every member.
+pub(crate) const GROUP: GroupId = GroupId(1);
 
 /// What a data directory contains, apart from the state itself.
 #[derive(Debug, Default)]
@@ -60,6 +63,31 @@ impl Outline {
             .map(|log| entry_id(log.last));
         let snapshots = Snapshots::of(disk).ids().ok()?;
         snapshots.into_iter().chain(in_wal).map(|id| id.index).max()
+    }
+
+    /// True if the newest snapshot or the last configuration in the log includes `node`. Errors count as false, because
+    /// opening the storage reports them.
+    pub(crate) fn stores_member(disk: &Arc<dyn Disk>, group: GroupId, node: NodeId) -> bool {
+        let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk::new(Arc::clone(disk)));
+        // Checked first to avoid reading the WAL.
+        let snapshot = Snapshots::of(Arc::clone(&disk)).newest().ok().flatten();
+        if snapshot.is_some_and(|snapshot| snapshot.configuration.is_member(node)) {
+            return true;
+        }
+
+        let Ok(stored) = read_wal(&disk) else {
+            return false;
+        };
+        let Some(log) = stored.recovered.groups.get(&group.0) else {
+            return false;
+        };
+        let mut outline = Self {
+            last: entry_id(log.last),
+            ..Self::default()
+        };
+        let reader = LogReader::new(stored.reader.clone(), group);
+        let is_readable = outline.scan(&reader, entry_id(log.base).index).is_ok();
+        is_readable && outline.members.is_some_and(|members| members.is_member(node))
     }
 
     /// Stops at the first sign of corruption, and leaves `is_readable` false.

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use quorate_raft::NodeId;
 use quorate_wal::Disk;
 
+use super::metadata::{Corruption, MetadataFile, Verified};
 use super::{StorageError, whole_file};
 use crate::codec::Incarnation;
 
@@ -39,15 +40,11 @@ impl KnownPeers {
     /// # Errors
     /// If the file is damaged, of a newer version, or cannot be read. `directory` names the data directory in errors.
     pub fn open(disk: Arc<dyn Disk>, directory: &str) -> Result<Self, StorageError> {
-        let known = match whole_file::read(disk.as_ref(), FILE, MAX_BYTES)? {
-            None => BTreeMap::new(),
-            Some(text) => parse(&text).map_err(|error| {
-                error.in_file(directory, FILE, |directory, problem| StorageError::Peers {
-                    directory,
-                    problem,
-                })
-            })?,
-        };
+        let corrupt = |directory, problem| StorageError::Peers { directory, problem };
+        let known = METADATA
+            .read(disk.as_ref())?
+            .require_intact(directory, corrupt)?
+            .unwrap_or_default();
         let directory = directory.to_owned();
         Ok(Self {
             disk,
@@ -106,18 +103,17 @@ impl KnownPeers {
 }
 
 fn format(known: &BTreeMap<NodeId, Incarnation>) -> String {
-    let mut lines = format!("{TITLE}\nformat {FORMAT}\n");
+    let mut lines = String::new();
     for (node, incarnation) in known {
         // Writing to a string cannot fail.
         let _ = writeln!(lines, "peer {} {incarnation}", node.0);
     }
-    whole_file::sealed(lines)
+    METADATA.text_of(&lines)
 }
 
-fn parse(text: &[u8]) -> Result<BTreeMap<NodeId, Incarnation>, whole_file::ParseError> {
-    let lines = whole_file::unsealed(text, TITLE, FORMAT)?;
-    let known: Option<_> = lines.into_iter().map(peer).collect();
-    known.ok_or(whole_file::Corruption::MalformedLine.into())
+fn from_file(file: &Verified<'_>) -> Result<BTreeMap<NodeId, Incarnation>, Corruption> {
+    let peers: Option<_> = file.lines.iter().copied().map(peer).collect();
+    peers.ok_or(Corruption::MalformedLine)
 }
 
 fn peer(line: &str) -> Option<(NodeId, Incarnation)> {
@@ -126,8 +122,13 @@ fn peer(line: &str) -> Option<(NodeId, Incarnation)> {
     Some((NodeId(node.parse().ok()?), Incarnation(incarnation)))
 }
 
-const TITLE: &str = "quorate peers";
-const FORMAT: u32 = 1;
+pub(super) const METADATA: MetadataFile<BTreeMap<NodeId, Incarnation>> = MetadataFile {
+    name: FILE,
+    title: "quorate peers",
+    format: 1,
+    max_bytes: MAX_BYTES,
+    parse: from_file,
+};
 pub(super) const FILE: &str = "PEERS";
 const MAX_BYTES: usize = 1 << 20;
 /// More members than any cluster has in its lifetime. Their lines take a quarter of `MAX_BYTES`.
@@ -196,7 +197,7 @@ mod tests {
             );
         }
         for length in 0..whole.len() {
-            assert!(parse(&whole[..length]).is_err(), "cut to {length}");
+            assert!(METADATA.parse(&whole[..length]).is_err(), "cut to {length}");
         }
     }
 }

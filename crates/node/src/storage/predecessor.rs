@@ -11,6 +11,7 @@
 
 use quorate_wal::Disk;
 
+use super::metadata::{Corruption, MetadataFile};
 use super::{StorageError, whole_file};
 use crate::codec::frame::ClusterId;
 
@@ -33,20 +34,15 @@ impl Predecessor {
     #[must_use]
     pub fn format(&self) -> String {
         let end = self.end.map(|(lineage, last)| format!("end {lineage} {last}\n"));
-        whole_file::sealed(format!(
-            "{HEAD}cluster {}\n{}",
-            self.cluster,
-            end.unwrap_or_default()
-        ))
+        METADATA.text_of(&format!("cluster {}\n{}", self.cluster, end.unwrap_or_default()))
     }
 
-    /// Reads the file. One that is damaged or of another format allows nothing, and counts as missing.
+    /// Reads the file. A corrupt one allows nothing, and counts as missing.
     ///
     /// # Errors
-    /// If the disk fails.
+    /// Fails if the disk fails, or a later release has written the file.
     pub fn read(disk: &dyn Disk) -> Result<Option<Self>, StorageError> {
-        let text = whole_file::read(disk, FILE, MAX_BYTES)?;
-        Ok(text.and_then(|text| Self::parse(std::str::from_utf8(&text).ok()?)))
+        METADATA.read(disk)?.unless_corrupt()
     }
 
     /// Replaces the file.
@@ -58,7 +54,7 @@ impl Predecessor {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let words: Vec<&str> = text.strip_prefix(HEAD)?.split_whitespace().collect();
+        let words: Vec<&str> = text.lines().skip(2).flat_map(str::split_whitespace).collect();
         let cluster = ClusterId(u64::from_str_radix(words.get(1)?, 16).ok()?);
         let end = match words[2..] {
             ["end", lineage, last, ..] => Some((lineage.parse().ok()?, last.parse().ok()?)),
@@ -68,8 +64,13 @@ impl Predecessor {
     }
 }
 
-const HEAD: &str = "quorate predecessor\nformat 1\n";
-const MAX_BYTES: usize = 256;
+pub(super) const METADATA: MetadataFile<Predecessor> = MetadataFile {
+    name: FILE,
+    title: "quorate predecessor",
+    format: 1,
+    max_bytes: 256,
+    parse: |file| Predecessor::parse(file.text).ok_or(Corruption::MalformedLine),
+};
 
 #[cfg(test)]
 mod tests {

@@ -31,9 +31,9 @@ use quorate_wal::locks::Mutex;
 use quorate_wal::{Disk, OpenMode};
 
 use super::file_copy::remove_if_present;
+use super::metadata::{Corruption, MetadataFile, Reading, Verified, corrected, field};
 use super::updated_file::UpdatedFile;
 use super::watermark::Watermark;
-use super::whole_file::{self, Corruption, field};
 use super::{Snapshots, StorageError};
 use crate::codec::{Incarnation, StartRecord};
 
@@ -46,7 +46,7 @@ pub(super) struct Held {
 
 /// The contents of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Progress {
+pub(super) struct Progress {
     /// Its `last` is not stored: it belongs to the start that is running.
     start: StartRecord,
     held: Held,
@@ -113,7 +113,8 @@ impl ProgressFile {
         stored: &Stored,
         committed: Index,
     ) -> Result<Self, StorageError> {
-        let before = match whole_file::read(disk.as_ref(), FILE, MAX_BYTES)? {
+        let corrupt = |directory, problem| StorageError::Progress { directory, problem };
+        let before = match METADATA.read(disk.as_ref())?.require_intact(directory, corrupt)? {
             // The new file must not deny a dispute that the lost one recorded. A log without committed entries has
             // nothing to protect, and must be able to accept a snapshot.
             None if committed > Index::ZERO && has_dispute_marker(disk.as_ref())? => Progress {
@@ -121,12 +122,7 @@ impl ProgressFile {
                 ..Progress::default()
             },
             None => Progress::default(),
-            Some(text) => parse(&text).map_err(|error| {
-                error.in_file(directory, FILE, |directory, problem| StorageError::Progress {
-                    directory,
-                    problem,
-                })
-            })?,
+            Some(progress) => progress,
         };
         if let Some(reason) = before.outdated {
             return Err(StorageError::Outdated {
@@ -236,19 +232,17 @@ impl ProgressFile {
 
     /// As [`Self::is_disputed_in`], for a running node whose commit index may be ahead of the file.
     pub(crate) fn is_disputed_at(disk: &dyn Disk, commit_index: Index) -> bool {
-        let Ok(text) = whole_file::read(disk, FILE, MAX_BYTES) else {
+        let Ok(text) = METADATA.read_bytes(disk) else {
             return true;
         };
-        // A missing file is treated like an empty one, which is corrupt.
-        let text = text.unwrap_or_default();
-        match parse(&text) {
-            Ok(progress) => progress.dispute().is_some_and(|index| commit_index <= index),
-            Err(whole_file::ParseError::Newer { .. }) => true,
+        match METADATA.classify(text.as_deref()) {
+            Reading::Intact(progress) => progress.dispute().is_some_and(|index| commit_index <= index),
+            Reading::Newer(_) => true,
             // Corruption alone must not count: it is an ordinary reason to replace a member, whose old data would then
             // fill the disk. Release 0.2.1 writes no marker, so the remaining text is searched too.
-            Err(whole_file::ParseError::Corrupt(_)) => {
+            Reading::Missing | Reading::Corrupt(_) => {
                 has_dispute_marker(disk).unwrap_or(true)
-                    || String::from_utf8_lossy(&text).contains("disputed")
+                    || String::from_utf8_lossy(&text.unwrap_or_default()).contains("disputed")
             }
         }
     }
@@ -259,7 +253,7 @@ impl ProgressFile {
         last: EntryId,
         mut found: HardState,
     ) -> Result<bool, StorageError> {
-        let Some(text) = whole_file::read(disk, FILE, MAX_BYTES)? else {
+        let Some(text) = METADATA.read_bytes(disk)? else {
             return Ok(true);
         };
         // A received snapshot can be durable before its term is.
@@ -269,7 +263,7 @@ impl ProgressFile {
                 vote: None,
             };
         }
-        let progress = parse(&super::identity::corrected(text));
+        let progress = METADATA.parse(&corrected(text));
         Ok(
             progress
                 .is_ok_and(|progress| progress.outdated.is_none() && progress.loss(last, found).is_none()),
@@ -408,7 +402,7 @@ pub(super) struct Recorded {
 impl Recorded {
     /// Returns `None` if the file is missing or corrupt.
     pub(super) fn read(disk: &dyn Disk, incarnation: Incarnation) -> Result<Option<Self>, StorageError> {
-        let progress = whole_file::read(disk, FILE, MAX_BYTES)?.and_then(|text| parse(&text).ok());
+        let progress = METADATA.read(disk)?.intact();
         Ok(progress.map(|progress| Self {
             watermark: progress.watermark(incarnation),
             ended: progress.ended,
@@ -470,7 +464,7 @@ fn format(progress: &Progress) -> String {
         disputed,
         outdated,
     } = progress;
-    let mut lines = format!("{TITLE}\nformat {FORMAT}\nstarts {}", start.number);
+    let mut lines = format!("starts {}", start.number);
     // Writing to a string cannot fail.
     for name in start.names.iter().filter(|name| **name != 0) {
         let _ = write!(lines, " {name:016x}");
@@ -489,18 +483,18 @@ fn format(progress: &Progress) -> String {
     if let Some(reason) = outdated {
         let _ = writeln!(lines, "outdated {reason}");
     }
-    whole_file::sealed(lines)
+    METADATA.text_of(&lines)
 }
 
-fn parse(text: &[u8]) -> Result<Progress, whole_file::ParseError> {
-    let lines = whole_file::unsealed(text, TITLE, FORMAT)?;
+fn from_file(file: &Verified<'_>) -> Result<Progress, Corruption> {
+    let lines = &file.lines;
     let numbers = |name: &'static str| -> Result<Vec<u64>, Corruption> {
-        let words = field(&lines, name).unwrap_or_default().split_whitespace();
+        let words = field(lines, name).unwrap_or_default().split_whitespace();
         let numbers = words.map(u64::from_str).collect::<Result<_, _>>();
         numbers.map_err(|_| Corruption::MalformedField(name))
     };
     let number = |name, nth: usize| Ok::<_, Corruption>(numbers(name)?.get(nth).copied());
-    let starts = field(&lines, "starts").unwrap_or_default();
+    let starts = field(lines, "starts").unwrap_or_default();
     let (count, named) = starts.split_once(' ').unwrap_or((starts, ""));
     let mut start = StartRecord {
         number: count.parse().map_err(|_| Corruption::MalformedField("starts"))?,
@@ -527,15 +521,19 @@ fn parse(text: &[u8]) -> Result<Progress, whole_file::ParseError> {
             _ => None,
         },
         disputed: number("disputed", 0)?.map(Index),
-        outdated: field(&lines, "outdated").map(str::to_owned),
+        outdated: field(lines, "outdated").map(str::to_owned),
     })
 }
 
-const TITLE: &str = "quorate progress";
-const FORMAT: u32 = 1;
+pub(super) const METADATA: MetadataFile<Progress> = MetadataFile {
+    name: FILE,
+    title: "quorate progress",
+    format: 1,
+    max_bytes: 1 << 16,
+    parse: from_file,
+};
 pub(super) const FILE: &str = "PROGRESS";
 pub(super) const DISPUTE_MARKER: &str = "DISPUTED";
-const MAX_BYTES: usize = 1 << 16;
 
 #[cfg(test)]
 mod tests {
@@ -544,6 +542,7 @@ mod tests {
 
     use super::*;
     use crate::storage::layout::move_data;
+    use crate::storage::{metadata, whole_file};
 
     fn id(index: u64, term: u64) -> EntryId {
         EntryId::new(Index(index), Term(term))
@@ -654,7 +653,7 @@ mod tests {
     #[test]
     fn file_of_a_newer_release_counts_as_disputed() {
         let disk = MemDisk::new();
-        let text = whole_file::sealed(format!("{TITLE}\nformat 2\n"));
+        let text = metadata::sealed(format!("{}\nformat 2\n", METADATA.title));
         whole_file::replace(&disk, FILE, &text).unwrap();
         assert!(ProgressFile::is_disputed_in(&disk));
     }
@@ -673,20 +672,23 @@ mod tests {
             disputed: None,
             outdated: None,
         };
-        assert_eq!(parse(format(&progress).as_bytes()), Ok(progress.clone()));
+        assert_eq!(METADATA.parse(format(&progress).as_bytes()), Ok(progress.clone()));
         progress.held.hard_state.vote = Some(NodeId(0));
         progress.ended = Some(id(12, 4));
         progress.disputed = Some(Index(9));
         progress.outdated = Some("it is an older copy".to_owned());
         let text = format(&progress);
-        assert_eq!(parse(text.as_bytes()), Ok(progress));
+        assert_eq!(METADATA.parse(text.as_bytes()), Ok(progress));
         for length in 0..text.len() {
-            assert!(parse(&text.as_bytes()[..length]).is_err(), "cut to {length}");
+            assert!(
+                METADATA.parse(&text.as_bytes()[..length]).is_err(),
+                "cut to {length}"
+            );
         }
         for byte in 0..text.len() {
             let mut damaged = text.clone().into_bytes();
             damaged[byte] ^= 1;
-            assert!(parse(&damaged).is_err(), "byte {byte}");
+            assert!(METADATA.parse(&damaged).is_err(), "byte {byte}");
         }
     }
 
@@ -706,7 +708,7 @@ mod tests {
             outdated: Some("it is an older copy".to_owned()),
         };
         let released = include_str!("../../tests/golden/progress-v1.txt");
-        assert_eq!(parse(released.as_bytes()), Ok(progress.clone()));
+        assert_eq!(METADATA.parse(released.as_bytes()), Ok(progress.clone()));
         assert_eq!(format(&progress), released);
     }
 

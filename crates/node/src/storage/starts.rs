@@ -24,8 +24,8 @@ use quorate_wal::Disk;
 use quorate_wal::locks::Mutex;
 
 use super::StorageError;
+use super::metadata::{Corruption, MetadataFile, Verified};
 use super::updated_file::UpdatedFile;
-use super::whole_file;
 use crate::codec::StartRecord;
 
 /// The record of the peers' starts.
@@ -47,7 +47,7 @@ struct Written {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Known {
+pub(super) struct Known {
     number: u64,
     name: u64,
     /// An entry that the peer's log must reach.
@@ -123,15 +123,11 @@ impl PeerStarts {
     /// # Errors
     /// If the file is damaged, of a newer version, or cannot be read. `directory` names the data directory in errors.
     pub fn open(disk: Arc<dyn Disk>, directory: &str) -> Result<Self, StorageError> {
-        let known = match whole_file::read(disk.as_ref(), FILE, MAX_BYTES)? {
-            None => BTreeMap::new(),
-            Some(text) => parse(&text).map_err(|error| {
-                error.in_file(directory, FILE, |directory, problem| StorageError::Starts {
-                    directory,
-                    problem,
-                })
-            })?,
-        };
+        let corrupt = |directory, problem| StorageError::Starts { directory, problem };
+        let known = METADATA
+            .read(disk.as_ref())?
+            .require_intact(directory, corrupt)?
+            .unwrap_or_default();
         Ok(Self {
             disk,
             known,
@@ -266,20 +262,17 @@ impl Known {
 }
 
 fn format(known: &BTreeMap<NodeId, Known>) -> String {
-    let mut lines = format!("{TITLE}\nformat {FORMAT}\n");
+    let mut lines = String::new();
     for (node, Known { number, name, holds }) in known {
         // Writing to a string cannot fail.
         let _ = writeln!(lines, "peer {} {number} {name:016x} {}", node.0, holds.0);
     }
-    whole_file::sealed(lines)
+    METADATA.text_of(&lines)
 }
 
-fn parse(text: &[u8]) -> Result<BTreeMap<NodeId, Known>, whole_file::ParseError> {
-    let lines = whole_file::unsealed(text, TITLE, FORMAT)?;
-    let peers = lines.iter().map(|line| peer(line));
-    peers
-        .collect::<Option<_>>()
-        .ok_or(whole_file::Corruption::MalformedLine.into())
+fn from_file(file: &Verified<'_>) -> Result<BTreeMap<NodeId, Known>, Corruption> {
+    let peers: Option<_> = file.lines.iter().copied().map(peer).collect();
+    peers.ok_or(Corruption::MalformedLine)
 }
 
 fn peer(line: &str) -> Option<(NodeId, Known)> {
@@ -295,8 +288,13 @@ fn peer(line: &str) -> Option<(NodeId, Known)> {
     Some((NodeId(node.parse().ok()?), known))
 }
 
-const TITLE: &str = "quorate starts of peers";
-const FORMAT: u32 = 1;
+pub(super) const METADATA: MetadataFile<BTreeMap<NodeId, Known>> = MetadataFile {
+    name: FILE,
+    title: "quorate starts of peers",
+    format: 1,
+    max_bytes: MAX_BYTES,
+    parse: from_file,
+};
 pub(super) const FILE: &str = "STARTS";
 const MAX_BYTES: usize = 1 << 20;
 /// More members than any cluster has in its lifetime. Their lines take a third of `MAX_BYTES`.
@@ -405,7 +403,7 @@ mod tests {
     fn the_format_is_as_it_was_released() {
         let peers = [(PEER, known(3, 0xfeed, 7)), (NodeId(u64::MAX), known(1, 1, 0))];
         let released = include_str!("../../tests/golden/starts-v1.txt");
-        assert_eq!(parse(released.as_bytes()), Ok(peers.into()));
+        assert_eq!(METADATA.parse(released.as_bytes()), Ok(peers.into()));
         assert_eq!(format(&peers.into()), released);
     }
 
@@ -413,11 +411,11 @@ mod tests {
     fn any_damage_is_refused() {
         let known = known(3, 5, 7);
         let text = format(&[(PEER, known)].into());
-        assert_eq!(parse(text.as_bytes()), Ok([(PEER, known)].into()));
+        assert_eq!(METADATA.parse(text.as_bytes()), Ok([(PEER, known)].into()));
         for byte in 0..text.len() {
             let mut damaged = text.clone().into_bytes();
             damaged[byte] ^= 1;
-            assert!(parse(&damaged).is_err(), "byte {byte}");
+            assert!(METADATA.parse(&damaged).is_err(), "byte {byte}");
         }
     }
 }

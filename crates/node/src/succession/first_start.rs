@@ -19,7 +19,8 @@ use quorate_wal::Disk;
 use super::Provenance;
 use crate::codec::frame::ClusterId;
 use crate::health::RUN_RECOVERY;
-use crate::storage::ancestry::Ancestry;
+use crate::storage::ancestry::{self, Ancestry};
+use crate::storage::metadata::Reading;
 use crate::storage::predecessor::Predecessor;
 use crate::storage::{StorageError, identity, is_proof_of_node};
 
@@ -92,10 +93,14 @@ impl FirstStart {
             return Ok(None);
         };
 
+        // The default accounts for nothing, so a corrupt file makes the check stricter instead of skipping it.
+        let reading = ancestry::METADATA.read(disk)?;
+        let is_corrupt = matches!(reading, Reading::Corrupt(_));
+        let ancestry = reading.unless_corrupt()?.unwrap_or_default();
+        let is_restored = is_corrupt || ancestry.is_recorded();
         // A recovery has compared the peers' data already, and they keep it until they have joined the new cluster.
-        let ancestry = Ancestry::read(disk)?;
         let is_survivor = Predecessor::read(disk)?.is_some_and(|predecessor| predecessor.end.is_none());
-        if !ancestry.is_recorded() || ancestry.recovery.is_some() || is_survivor {
+        if !is_restored || ancestry.recovery.is_some() || is_survivor {
             return Ok(None);
         }
         Ok(Some(Self {

@@ -6,11 +6,14 @@
 //!
 //! # Invariants
 //!
+//! - The node does not elect itself before a reachable former peer has had the time to dial it, and to send its claim.
 //! - A claim cannot be verified, so it stops only a cluster that this process has created in the last few minutes. An
 //!   established cluster merely reports it.
-//! - The node may have acknowledged writes, so its data is kept, and only an operator can discard it.
+//! - If the claim is late, the node may have acknowledged writes, so its data is kept, and only an operator can discard
+//!   it.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use quorate_raft::{EntryId, Index, NodeId};
 use quorate_wal::Disk;
@@ -38,6 +41,16 @@ pub struct LoneBootstrap {
     young_rounds: u32,
     /// The latest claim, and the remaining rounds for which it is reported.
     claim: Option<(Claim, u32)>,
+    /// `None` if the node may elect itself.
+    wait: Option<Wait>,
+}
+
+/// What a node with an empty log is waiting for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wait {
+    Call,
+    /// Another node has dialed this one as a member. That may also be a new member, which sends no claim.
+    Claim,
 }
 
 impl Claim {
@@ -107,7 +120,37 @@ impl LoneBootstrap {
         Self {
             young_rounds: if has_started_empty { YOUNG_ROUNDS } else { 0 },
             claim: None,
+            wait: None,
         }
+    }
+
+    pub(crate) fn begin_wait(&mut self) {
+        self.wait = Some(Wait::Call);
+    }
+
+    /// Records that another node has dialed this one as a member of its cluster.
+    pub(crate) fn on_call(&mut self) {
+        self.wait = self.wait.and(Some(Wait::Claim));
+    }
+
+    /// True if the node has not been allowed to elect itself yet, and so has acknowledged no write.
+    #[must_use]
+    pub fn is_waiting(&self) -> bool {
+        self.wait.is_some()
+    }
+
+    /// Returns true once, when the node may elect itself. Former peers are assumed to have the same `election_timeout`,
+    /// which limits the pause between their attempts to connect.
+    pub fn end_wait(&mut self, uptime: Duration, election_timeout: Duration) -> bool {
+        let for_call = (election_timeout.saturating_mul(3) / 2).clamp(MIN_CALL_WAIT, MAX_CALL_WAIT);
+        let limit = match self.wait {
+            Some(Wait::Call) => for_call,
+            Some(Wait::Claim) => for_call + CLAIM_WAIT,
+            None => return false,
+        };
+        self.wait
+            .take_if(|_| uptime >= limit && self.claim.is_none())
+            .is_some()
     }
 
     /// Advances the time by one round.
@@ -139,5 +182,11 @@ impl LoneBootstrap {
 
 /// Longer than the interval at which a recovered cluster asks its former members.
 const YOUNG_ROUNDS: u32 = 600;
+/// Longer than the pause between two attempts to connect, which grows to half a second even with short timeouts.
+const MIN_CALL_WAIT: Duration = Duration::from_millis(750);
+/// Keeps the whole wait below the default request timeout of 5 seconds.
+const MAX_CALL_WAIT: Duration = Duration::from_secs(2);
+/// A peer sends its claim in the next round after its handshake was rejected.
+const CLAIM_WAIT: Duration = Duration::from_secs(2);
 /// The longest host name, with a port.
 const MAX_ADDRESS_BYTES: usize = 260;

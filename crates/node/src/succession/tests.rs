@@ -1,6 +1,7 @@
 //! Tests for restored and emptied members, and for the detection of split brain.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use prost::Message;
 use quorate_raft::{Configuration, EntryId, Index, NodeId, Term};
@@ -231,6 +232,27 @@ fn claim_stops_only_a_cluster_that_was_just_bootstrapped() {
         (0..10).for_each(|_| node.end_round());
         assert_eq!(node.finding(NodeId(1)), None);
     }
+}
+
+#[test]
+fn lone_member_elects_itself_only_after_former_peers_could_have_claimed_it() {
+    let timeout = Duration::from_secs(1);
+    let waiting = || {
+        let mut node = LoneBootstrap::new(Some(StartRecord::default().next(1, EntryId::ZERO)));
+        node.begin_wait();
+        node
+    };
+    let released_at =
+        |mut node: LoneBootstrap| (0..60).find(|second| node.end_wait(timeout * *second, timeout));
+    assert_eq!(released_at(waiting()), Some(2));
+
+    let mut called = waiting();
+    called.on_call();
+    assert_eq!(released_at(called), Some(4));
+
+    let mut claimed = waiting();
+    assert!(claimed.on_claim(&claim_from("b:1").unwrap()));
+    assert_eq!(released_at(claimed), None);
 }
 
 #[test]

@@ -8,6 +8,7 @@ pub(crate) mod deferral;
 pub(crate) mod elections;
 pub(crate) mod failover;
 pub(crate) mod fetch;
+pub(crate) mod hold;
 pub(crate) mod silence_timeout;
 
 use std::collections::BTreeMap;

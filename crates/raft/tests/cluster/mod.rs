@@ -255,6 +255,13 @@ impl Cluster {
         node.unwrap_or_else(|| panic!("{id} is down")).peer_is_busy(peer);
     }
 
+    pub(crate) fn hold_elections(&mut self, ids: &[NodeId], hold: quorate_raft::ElectionHold) {
+        for id in ids {
+            let node = &mut member_mut(&mut self.members, *id).node;
+            *node = node.take().map(|node| node.with_election_hold(Some(hold)));
+        }
+    }
+
     /// Tells all running nodes which members are out of space.
     pub(crate) fn set_members_without_space(&mut self, full: &[NodeId]) {
         for node in self

@@ -12,9 +12,9 @@ use quorate_raft::message::{
 };
 use quorate_raft::status::RoleKind;
 use quorate_raft::{
-    Configuration, Consistency, Delivery, DriftBound, EntryId, GroupId, Index, Input, MemberInfo, MemberKind,
-    Message, NodeId, Precondition, Priority, Round, Session, SnapshotMeta, SnapshotSent, Target, Term,
-    Transferee,
+    Configuration, Consistency, Delivery, DriftBound, ElectionHold, EntryId, GroupId, Index, Input,
+    MemberInfo, MemberKind, Message, NodeId, Precondition, Priority, Round, Session, SnapshotMeta,
+    SnapshotSent, Target, Term, Transferee,
 };
 
 use crate::cluster::network::Filter;
@@ -200,6 +200,8 @@ fn run(cluster: &mut Cluster, name: &str, args: &Args) -> Result<Vec<String>, Fa
         "reconfigure" => reconfigure(cluster, args)?,
         "gone" => gone(cluster, args)?,
         "busy" => cluster.busy(args.node()?, *args.nodes.get(1).ok_or("which peer?")?),
+        "committed" => cluster.hold_elections(&args.nodes, ElectionHold::Committed(Index(args.number_or(0)))),
+        "nocampaign" => cluster.hold_elections(&args.nodes, ElectionHold::NoCampaign),
         "nospace" => cluster.set_members_without_space(&args.nodes),
         "ended" => ended(cluster, args)?,
         "stabilize" => cluster.stabilize_among(&args.nodes_or(cluster.ids())),

@@ -145,15 +145,6 @@ impl ArchiveConfig {
         self.read_within(timeout, Archive::sources)
     }
 
-    /// Like [`Self::sources`], but includes the superseded lineages that a plan must show, and the `requested` one.
-    ///
-    /// # Errors
-    /// See [`Self::sources`].
-    #[doc(hidden)]
-    pub fn catalog(&self, requested: Option<u64>, timeout: Duration) -> Result<Catalog, ArchiveError> {
-        self.read_within(timeout, move |archive| archive.catalog(requested))
-    }
-
     fn read_within<T: Send + 'static>(
         &self,
         timeout: Duration,

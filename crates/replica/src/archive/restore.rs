@@ -15,7 +15,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_archive::{Archive, ArchiveError, Goal, Replayed, Watch, Workspace};
+use quorate_archive::{Archive, ArchiveError, Goal, Moment, Replayed, Watch, Workspace};
 use quorate_node::storage::SET_ASIDE;
 use quorate_wal::{Disk, OsDisk};
 
@@ -24,6 +24,7 @@ use crate::backup::{Backup, BackupError, Succession, staging::remove};
 use crate::codec::frame::ClusterId;
 use crate::config::Config;
 use crate::machine::Machine;
+use crate::recovery::Rebuild;
 
 impl Config {
     /// Like [`Config::restore`], but restores from a continuous backup to the recovery target `goal`.
@@ -44,13 +45,16 @@ impl Config {
         goal: impl Into<Goal>,
         machine: impl Fn() -> M,
     ) -> Result<Backup, BackupError> {
-        self.restore_watched(archive, goal.into(), machine, &mut |_| ControlFlow::Continue(()))
+        self.restore_watched(archive, goal.into(), 0, machine, &mut |_| {
+            ControlFlow::Continue(())
+        })
     }
 
     fn restore_watched<M: Machine>(
         &self,
         archive: &ArchiveConfig,
         goal: Goal,
+        revision_floor: u64,
         machine: impl Fn() -> M,
         watch: &mut Watch<'_>,
     ) -> Result<Backup, BackupError> {
@@ -68,6 +72,7 @@ impl Config {
 
         let succession = Succession {
             inherited: archive.ancestry(state.lineage)?,
+            revision_floor,
             ..succession_of(&state)
         };
         let backup = self.begin_with(&staging, state.replay, ClusterId(state.cluster), succession)?;
@@ -107,10 +112,37 @@ impl ArchiveConfig {
         machine: impl Fn() -> M,
         progress: &dyn Fn(u64, u64) -> ControlFlow<()>,
     ) -> Result<(), BackupError> {
-        let restored = config.restore_watched(self, Goal::default(), machine, &mut |it| {
+        let restored = config.restore_watched(self, Goal::default(), 0, machine, &mut |it| {
             progress(it.done, it.total)
         });
         restored.map(drop)
+    }
+
+    /// Restores the end of the lineage that a recovery has selected.
+    pub(crate) fn restore_for<M: Machine>(
+        &self,
+        rebuild: &Rebuild,
+        lineage: Option<u64>,
+        config: &Config,
+        machine: impl Fn() -> M,
+    ) -> Result<(), BackupError> {
+        let restore = |moment| {
+            let mut goal = Goal::from(moment);
+            goal.lineage = lineage;
+            let watch = &mut |_| ControlFlow::Continue(());
+            config.restore_watched(self, goal, rebuild.highest_revision, &machine, watch)
+        };
+        let planned = rebuild.source.data.revision;
+        match restore(Moment::Latest) {
+            // The survey has seen this break too, so the plan promised nothing beyond it.
+            Err(BackupError::Archive(ArchiveError::Broken { damage, reached }))
+                if planned.is_some_and(|planned| reached.revision >= planned) =>
+            {
+                tracing::warn!("backup object {damage}, so any writes after {reached} are lost");
+                restore(Moment::Revision(reached.revision)).map(drop)
+            }
+            restored => restored.map(drop),
+        }
     }
 }
 

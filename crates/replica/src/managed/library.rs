@@ -8,6 +8,7 @@
 
 use std::error::Error;
 use std::path::Path;
+use std::sync::Arc;
 
 use quorate_node::managed::Assignment;
 use quorate_node::storage::ancestry::Ancestry;
@@ -21,7 +22,9 @@ use crate::codec::MemberContext;
 use crate::config::{Config, Start};
 use crate::error::{MEMBERS_SETTING, RECOVERY_SETTING, StartError};
 use crate::machine::Machine;
-use crate::recovery::CorruptSource;
+use crate::recovery::{
+    Application, CorruptSource, Intent, LocalMember, PlannedRecovery, RecoveryError, SourceId,
+};
 use crate::replica::Replica;
 use crate::setup::Setup;
 use crate::storage;
@@ -72,6 +75,49 @@ impl Managed {
         Setup { config, ..setup }.bootstrap()
     }
 
+    /// Examines the members and the continuous backup, and plans a [recovery](crate::recovery). Changes nothing.
+    ///
+    /// Pass the same `config` and `machine` as to [`Self::start`]. Call it on the machine of a member, in any process
+    /// that can write to the member's data directory. The member may be stopped.
+    ///
+    /// # Errors
+    /// Returns [`RecoveryError::NoPlan`] if no recovery is needed, or if the operator must choose a source with
+    /// [`Intent::Keep`]. See also [`LocalMember::survey_for_plan`].
+    pub async fn plan_recovery<M: Machine>(
+        &self,
+        config: &Config,
+        machine: impl Fn() -> M + Send + Sync + 'static,
+        intent: &Intent,
+    ) -> Result<PlannedRecovery, RecoveryError> {
+        let library = Library {
+            managed: self,
+            config,
+            machine: (),
+        };
+        // One recovery either builds or restores, so the two can share the new IDs.
+        let shared = Arc::new((library.single_member_config()?, machine));
+        let for_restore = Arc::clone(&shared);
+        let application = Application {
+            build: Arc::new(move |job| {
+                let (alone, machine) = &*shared;
+                let alone = alone.clone().data_dir(&job.into);
+                recover_from_directory(&alone, machine(), &job.from, None, job.highest_revision)
+            }),
+            restore: Arc::new(move |rebuild, into| {
+                let (alone, machine) = &*for_restore;
+                let (SourceId::Backup(lineage @ Some(_)), Some(archive)) =
+                    (&rebuild.source.id, &alone.archive)
+                else {
+                    return Err(
+                        "a managed application can restore only the end of its continuous backup".into(),
+                    );
+                };
+                Ok(archive.restore_for(rebuild, *lineage, &alone.clone().data_dir(into), machine)?)
+            }),
+        };
+        PlannedRecovery::of_application(LocalMember::managed(self, config), application, intent).await
+    }
+
     /// The importing member is the only voter of its new cluster, so it would accept writes next to an existing one.
     fn refuse_running_cluster(&self, config: &Config) -> Result<(), StartError> {
         let wanted = self.wanted();
@@ -115,11 +161,10 @@ impl<F> Library<'_, F> {
         config.peers.clear();
         config.names.clear();
         config.witnesses.clear();
-        config.is_managed = true;
+        self.managed.configure(&mut config);
         config.gate = self.managed.active_gate().cloned();
         // The real cluster ID is random, so clients identify the cluster by the configured one.
         config.cluster_alias = Some(config.cluster);
-        config.has_listed_peers = self.managed.has_peers();
         Ok(config)
     }
 

@@ -40,6 +40,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_node::managed::{Directory, Lifecycle, Stop};
+use quorate_node::startup::Hold;
 use quorate_raft::NodeId;
 use quorate_wal::{DirId, OsDisk};
 
@@ -79,6 +80,8 @@ struct Shared {
     gate: Gate,
     /// `None` before the first start.
     lifecycle: Mutex<Option<BoundLifecycle>>,
+    /// A copy of the lifecycle's hold, which can be read without waiting for the disk.
+    hold: Mutex<Option<Hold>>,
     /// Set if the process runs in memory.
     local: OnceLock<LocalProcess>,
     /// The message that explains why startup is blocked.
@@ -146,6 +149,7 @@ impl Managed {
             name,
             list,
             lifecycle: Mutex::new(None),
+            hold: Mutex::new(None),
             local: OnceLock::new(),
             waiting: gate.waiting_slot(),
             gate,
@@ -191,6 +195,14 @@ impl Managed {
     /// Returns the gate, unless the process runs in memory and so cannot take part in a recovery.
     fn active_gate(&self) -> Option<&Gate> {
         self.shared.local.get().is_none().then_some(self.gate())
+    }
+
+    /// Adds what the process has decided to the settings of its next node.
+    #[doc(hidden)]
+    pub fn configure(&self, config: &mut Config) {
+        config.is_managed = true;
+        config.has_listed_peers = self.has_peers();
+        config.startup_hold = *self.shared.hold.lock();
     }
 
     /// True if the list has other members.
@@ -305,7 +317,9 @@ impl Managed {
                     })
                 }
             };
-            call(&mut bound.lifecycle)
+            let result = call(&mut bound.lifecycle);
+            *shared.hold.lock() = bound.lifecycle.hold();
+            result
         });
         Ok(decided.await?)
     }

@@ -83,13 +83,8 @@ pub struct Outcome {
 }
 
 impl LocalMember {
-    /// Executes the plan that was made from `survey`. `progress` is called several times per second, and cancels the
-    /// recovery by returning `Break`.
-    ///
-    /// # Errors
-    /// See [`RecoveryError`]. After an error, the members resume unless a new cluster may already exist. In that case,
-    /// or if this future is dropped, they wait until another recovery is planned and executed.
-    pub async fn execute(
+    /// Runs the coordinator to its end, without the checks that precede it.
+    pub(super) async fn coordinate(
         &self,
         survey: &Survey,
         mut coordinator: Coordinator,

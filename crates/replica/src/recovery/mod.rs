@@ -9,30 +9,33 @@
 //! ```no_run
 //! use std::ops::ControlFlow;
 //!
-//! use quorate::recovery::{Coordinator, ExecuteOptions, Intent, LocalMember, plan};
+//! use quorate::recovery::{ExecuteOptions, Intent};
+//! use quorate::{StateMachine, Typed};
 //!
-//! # async fn example(random_nonce: u64) -> Result<(), Box<dyn std::error::Error>> {
+//! # async fn example<Counter: StateMachine>() -> Result<(), Box<dyn std::error::Error>> {
 //! let managed = quorate::managed::Managed::from_file("a", "/etc/counter/members")?;
 //! let config = quorate::Config::new(0).data_dir("/var/lib/counter");
-//! let member = LocalMember::managed(&managed, &config);
 //!
-//! let survey = member.survey_for_plan().await?;
-//! let plan = plan(&survey, &Intent::Repair)?;
-//! // An operator must confirm that the members in `survey.unreachable` are lost, and accept `plan.losses`.
-//! let coordinator = Coordinator::new(&survey, plan, random_nonce);
-//! member
-//!     .execute(&survey, coordinator, ExecuteOptions::default(), |_| ControlFlow::Continue(()))
+//! let recovery = managed
+//!     .plan_recovery(&config, Typed::<Counter>::default, &Intent::Repair)
+//!     .await?;
+//! // An operator must confirm that `recovery.survey().unreachable` are lost, and accept `recovery.plan().losses`.
+//! recovery
+//!     .execute(ExecuteOptions::default(), |_| ControlFlow::Continue(()))
 //!     .await?;
 //! # Ok(())
 //! # }
 //! ```
 
-// `quorate_node::recovery` makes the decisions. `surveying` and `executing` are the operator's side, `gate` is the
+// `quorate_node::recovery` makes the decisions. `procedure` orders the steps on the operator's side, `gate` is the
 // member's side, and `voucher` connects the two.
 
 mod executing;
 mod gate;
+mod procedure;
+mod restore_directory;
 mod surveying;
+mod surveyor;
 mod voucher;
 
 use std::collections::BTreeMap;
@@ -56,7 +59,15 @@ pub use self::executing::{Builder, ExecuteOptions, Outcome, Progress};
 #[doc(hidden)]
 pub use self::gate::Gate;
 pub use self::gate::{BuildJob, CorruptSource};
+pub(crate) use self::procedure::Application;
+pub use self::procedure::PlannedRecovery;
+#[doc(hidden)]
+pub use self::restore_directory::RestoreDirectory;
+pub(crate) use self::surveyor::Lineages;
+#[doc(hidden)]
+pub use self::surveyor::{Probe, Surveyor};
 use self::voucher::Voucher;
+use crate::archive::ArchiveConfig;
 use crate::config::Plaintext;
 use crate::managed::Managed;
 use crate::tls::Security;
@@ -81,6 +92,8 @@ pub struct LocalMember {
     pub plaintext_peers: Plaintext,
     /// The address (`host:port`) on which it listens. Defaults to its address in `peers`.
     pub listen: Option<String>,
+    /// The cluster's continuous backup, which a plan compares with the members' data.
+    pub backup: Option<ArchiveConfig>,
     /// A loopback address on which it also listens. It is used if a firewall blocks the advertised address.
     #[doc(hidden)]
     pub loopback: Option<String>,
@@ -124,6 +137,23 @@ pub enum RecoveryError {
         /// The error message.
         reason: String,
     },
+    /// No recovery is needed, none is safe, or the operator must choose a source.
+    #[error(transparent)]
+    NoPlan(#[from] PlanError),
+    /// The continuous backup is reachable, but is corrupt or needs another key.
+    #[error("cannot read the continuous backup at {url}: {reason}")]
+    Backup {
+        /// The backup location.
+        url: String,
+        /// The error message.
+        reason: String,
+    },
+    /// The plan's source could not be restored. No member was stopped.
+    #[error("cannot restore the source of the plan")]
+    Restore(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The plan's source is not on a member, and has not been restored. No member was stopped.
+    #[error("the plan continues from {0}, which must be restored first; use `Managed::plan_recovery`")]
+    NotRestored(SourceId),
 }
 
 impl LocalMember {
@@ -138,6 +168,7 @@ impl LocalMember {
             credentials: PeerCredentials::default(),
             plaintext_peers: Plaintext::Refused,
             listen: None,
+            backup: None,
             loopback: None,
         }
     }
@@ -151,6 +182,7 @@ impl LocalMember {
             credentials: PeerCredentials::of(config),
             plaintext_peers: config.plaintext_peers,
             listen: config.listen.clone(),
+            backup: config.archive.clone(),
             ..Self::new(managed.gate().name(), &config.data_dir)
         }
     }

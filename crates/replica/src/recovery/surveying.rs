@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
     Activity, CALL_TIMEOUT, Gate, Liveness, LocalMember, MemberReport, Peer, RETRY_PAUSE, RecoveryError,
-    Slot, SourceId, Survey, Unreachable,
+    Slot, SourceId, Survey, Surveyor, Unreachable,
 };
 use crate::managed::blocking;
 use crate::storage;
@@ -65,12 +65,18 @@ impl LocalMember {
         self.assemble(&self.collect().await?)
     }
 
-    /// Like [`Self::survey`], but waits up to 20 seconds for members that are starting or stopping, because they may
-    /// have the newest data. A standby does not wait for the other site if no member there answers.
+    /// Like [`Self::survey`], but also examines [`Self::backup`], and waits up to 20 seconds for members that are
+    /// starting or stopping, because they may have the newest data. A standby does not wait for the other site if no
+    /// member there answers.
     ///
     /// # Errors
-    /// Also fails if the local member can be neither reached nor read.
+    /// Also fails if the local member can be neither reached nor read, or if the backup is corrupt or needs another
+    /// key.
     pub async fn survey_for_plan(&self) -> Result<Survey, RecoveryError> {
+        Surveyor::new(self.clone()).survey().await
+    }
+
+    pub(super) async fn survey_settled_members(&self) -> Result<Survey, RecoveryError> {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         let mut answers = self.collect().await?;
         while self.must_wait(&answers) && Instant::now() < deadline {

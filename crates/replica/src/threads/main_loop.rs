@@ -24,6 +24,8 @@ pub(super) struct MainLoop<M: Machine> {
     pub(super) driver: Driver<ThreadPorts<M>>,
     pub(super) queues: Arc<Queues<M>>,
     status: watch::Sender<Arc<Status>>,
+    is_held: watch::Sender<bool>,
+    election_timeout: Duration,
     ticker: Ticker,
     /// Counts the turns of the loop that had a tick. Health reads it to see whether the loop is stuck.
     pub(super) ticks: Arc<AtomicU64>,
@@ -38,23 +40,28 @@ pub(super) struct MainLoop<M: Machine> {
 
 impl<M: Machine> MainLoop<M> {
     /// Creates the loop and starts its timers.
-    pub(super) fn new(
-        config: &Config,
-        driver: Driver<ThreadPorts<M>>,
-        queues: Arc<Queues<M>>,
-        status: watch::Sender<Arc<Status>>,
-    ) -> Self {
+    pub(super) fn new(config: &Config, driver: Driver<ThreadPorts<M>>, queues: Arc<Queues<M>>) -> Self {
         Self {
             head_start: head_start(config, &driver.status()),
             ticker: Ticker::new(config.tick, driver.ports().origin(), Instant::now()),
+            status: watch::Sender::new(Arc::new(driver.status())),
+            is_held: watch::Sender::new(driver.node().election_hold().is_some()),
             driver,
             queues,
-            status,
+            election_timeout: config.election_timeout(),
             ticks: Arc::default(),
             upkeep: UpkeepTimer::new(M::UPKEEP_EVERY),
             settings_check: SettingsCheck::new(config, Instant::now()),
             leases_since: config.leases.map(|_| Instant::now()),
         }
+    }
+
+    pub(super) fn watch_status(&self) -> watch::Receiver<Arc<Status>> {
+        self.status.subscribe()
+    }
+
+    pub(super) fn watch_hold(&self) -> watch::Receiver<bool> {
+        self.is_held.subscribe()
     }
 
     /// Runs until the node is to end, and then fails all waiting requests.
@@ -108,6 +115,7 @@ impl<M: Machine> MainLoop<M> {
                     self.ticks.fetch_add(1, Ordering::Relaxed);
                     self.call_to_upkeep();
                     self.compare_settings();
+                    self.follow_election_hold();
                 }
             }
         }
@@ -150,6 +158,18 @@ impl<M: Machine> MainLoop<M> {
         if let Some(passed) = self.upkeep.due(role, Instant::now()) {
             // The queue is closed only when the node ends.
             let _ = self.queues.apply.push(ApplyWork::Upkeep(passed));
+        }
+    }
+
+    fn follow_election_hold(&mut self) {
+        if !*self.is_held.borrow() {
+            return;
+        }
+        if self.driver.ports().end_wait_for_claim(self.election_timeout) {
+            self.driver.end_election_hold();
+        }
+        if self.driver.node().election_hold().is_none() {
+            self.is_held.send_replace(false);
         }
     }
 

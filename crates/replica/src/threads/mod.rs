@@ -63,7 +63,6 @@ pub(crate) use segments::Fetcher;
 pub(crate) use stop_signal::StopSignal;
 
 use crate::archive::Archiving;
-use crate::cluster_id;
 use crate::codec::Incarnation;
 use crate::codec::frame::ClusterId;
 use crate::config::{Config, FIRST_GROUP};
@@ -126,6 +125,8 @@ pub(crate) struct Running<M: Machine> {
     pub(crate) directory: Option<Arc<OsDisk>>,
     disk: DiskWatch,
     pub(crate) ended: watch::Receiver<bool>,
+    /// True while the core has an election hold.
+    pub(crate) is_held: watch::Receiver<bool>,
 }
 
 /// What is known of the disk: its room, and the node's progress on it.
@@ -237,11 +238,15 @@ enum PeerNetwork {
 }
 
 impl Backend {
-    /// The id of the cluster under which the node starts.
-    fn cluster(&self, config: &Config) -> ClusterId {
+    /// Decides how the node starts, unless its caller has done so. A node in memory has no backup and no handshakes.
+    fn decide_start(&self, config: &mut Config) -> Result<(), StartError> {
+        if config.is_managed || config.host == Host::Server {
+            return Ok(());
+        }
         match self {
-            Self::Directory => cluster_id::at_start(config),
-            Self::Disk(_) | Self::Memory(_) | Self::Process(_) => config.cluster,
+            Self::Directory => config.decide_start(None),
+            Self::Disk(disk) => config.decide_start(Some(disk)),
+            Self::Memory(_) | Self::Process(_) => Ok(()),
         }
     }
 
@@ -250,8 +255,6 @@ impl Backend {
     fn open(self, config: &Config, activity: Arc<DiskActivity>) -> Result<OpenBackend, StartError> {
         let (disk, lock, network): (Arc<dyn Disk>, _, _) = match self {
             Self::Directory => {
-                // Before listening, or nodes that start together would wait for each other's answers.
-                transport::inquiry::check_restored_node(config)?;
                 let door = transport::listen(config)?;
                 let (disk, lock) = open_directory(config)?;
                 crate::recovery::Gate::check_start(config)?;
@@ -300,7 +303,8 @@ pub(crate) fn start<M: Machine>(
 ) -> Result<Running<M>, StartError> {
     let configuration = first_members(&config)?;
     check_settings(&config, &configuration)?;
-    config.cluster = backend.cluster(&config);
+    // Before listening, or nodes that start together would wait for each other's answers.
+    backend.decide_start(&mut config)?;
     let (metrics, machine_kind) = (Metrics::install(&mut config), machine.kind());
     let activity = DiskActivity::new();
     let OpenBackend { disk, lock, network } = backend.open(&config, Arc::clone(&activity))?;
@@ -327,14 +331,13 @@ pub(crate) fn start<M: Machine>(
     };
     let connection = Connection::open(&config, network, parts, queues.clone())?;
     let ports = ThreadPorts::new(connection.post, &queues, config.observer.clone());
-    let driver = Driver::new(member.node, ports);
-    let (status_sender, status) = watch::channel(Arc::new(driver.status()));
+    let main = MainLoop::new(&config, Driver::new(member.node, ports), Arc::clone(&queues));
     let (ended_sender, ended) = watch::channel(false);
 
     let running = Running {
         inbox: Arc::clone(&queues.inbox),
         apply: Arc::clone(&queues.apply),
-        status,
+        status: main.watch_status(),
         stop_signal: Arc::clone(&queues.stop_signal),
         health: Arc::new(Board::new(config.node)),
         supervision: applier.supervisor().and_then(Notices::of).map(Supervision::new),
@@ -355,10 +358,10 @@ pub(crate) fn start<M: Machine>(
         directory,
         disk: workers.watch_disk(&storage),
         ended,
+        is_held: main.watch_hold(),
     };
     workers.supervising = running.supervising(&config);
     let transport = workers.start(&config, storage, applier, member.saver, connection.carrier)?;
-    let main = MainLoop::new(&config, driver, queues, status_sender);
     let sources = running.sources(connection.reports, engine_version, activity, &main);
     let thread = NodeThread {
         health: HealthThreads::start(&config, sources, disk, &running)?,
@@ -380,6 +383,10 @@ fn start_member<M: Machine>(
     opened: (Storage, Opened),
     machine: M,
 ) -> Result<Member<M, Asker<M>>, StartError> {
+    let has_sockets = matches!(network, PeerNetwork::Sockets(_));
+    // No peer can have recorded a port that the system has yet to choose.
+    let own_address = config.peers.get(&config.node);
+    let has_fixed_port = own_address.is_some_and(|address| !address.ends_with(":0"));
     let settings = Settings {
         directory: config.data_dir.display().to_string(),
         core: core_config(config)?,
@@ -389,8 +396,11 @@ fn start_member<M: Machine>(
         learns_timeout: config.learns_timeout(),
         snapshots: config.snapshots,
         // The log of a local node is in memory.
-        allowance: matches!(network, PeerNetwork::Sockets(_)).then(|| Allowance::of(config.segment_bytes)),
+        allowance: has_sockets.then(|| Allowance::of(config.segment_bytes)),
         hold,
+        startup_hold: config.startup_hold,
+        // A managed member has waited for connections before it bootstrapped.
+        may_have_former_peers: has_sockets && has_fixed_port && !config.is_managed,
     };
     Member::start(disk, opened, machine, settings).map_err(|failure| match failure {
         StartFailure::State(source) => StartError::State {

@@ -147,6 +147,14 @@ impl<M: Machine> ThreadPorts<M> {
         }
     }
 
+    /// See [`Outbox::end_wait_for_claim`].
+    pub(super) fn end_wait_for_claim(&self, election_timeout: Duration) -> bool {
+        match &self.post {
+            PeerOutbox::Sockets(outbox) => outbox.end_wait_for_claim(election_timeout),
+            PeerOutbox::Local(_) => false,
+        }
+    }
+
     /// Returns the log message for an event, with member names where they are known.
     fn describe(&self, event: &Event) -> String {
         event.log_message(

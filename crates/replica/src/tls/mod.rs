@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use clients::{ClientSecurity, PortSecurity};
 pub use clients::{ClientTls, PortTls};
+use quorate_node::startup::Introduced;
 pub(crate) use quorate_tls::{CertificateWatch, HandshakeError, PeerCertificate, Stream};
 pub use quorate_tls::{
     ClusterSecret, KeyPairFiles, Policy as TlsPolicy, Protocol as TlsProtocol, SecretError, SecretId,
@@ -16,7 +17,7 @@ pub use quorate_tls::{
 pub(crate) use security::Security;
 
 use crate::config::{Config, Plaintext};
-use crate::transport::inquiry::{InquiryError, Introduced};
+use crate::transport::inquiry::InquiryError;
 
 /// The TLS configuration for incoming and outgoing peer connections. TLS 1.2 and 1.3 are supported.
 ///

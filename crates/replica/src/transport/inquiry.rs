@@ -3,16 +3,14 @@
 //! - Whoever adds a member names the address at which peers will reach it. By that address the new node finds its
 //!   id and the cluster's id in the configuration.
 //! - The answer is not binding: after it has joined, the node believes only the log.
-//! - A node that is to begin a new cluster asks too. If a member remembers it, it has lost its data, and must not
-//!   begin another cluster in place of the existing one. If a running group expects it, it is a new member of that.
+//! - Other starting nodes ask too, and their [`Startup`](quorate_node::startup::Startup) evaluates the answers.
 
 use std::io::{self, ErrorKind};
-use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_node::succession::{FirstStart, Invitation, PeerData, Provenance, RestoreConflict};
+use quorate_node::startup::{Introduced, Recognition};
 use quorate_node::timeouts::HANDSHAKE;
-use quorate_raft::{Configuration, MemberKind, NodeId};
+use quorate_raft::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -21,38 +19,11 @@ use super::connection::{Connection, ConnectionError};
 use super::off_loop::block_on;
 use super::reach::Unreached;
 use crate::codec::frame::{self, ClusterId, MAX_BODY_BYTES};
-use crate::codec::{Frame, Inquiry, Introduction, MemberContext, Refusal};
-use crate::config::{Config, Host};
-use crate::storage::{AtAddress, OsDisk};
+use crate::codec::{Frame, Inquiry, Introduction, Refusal};
+use crate::config::Config;
+use crate::storage::AtAddress;
 use crate::tls::{PeerTls, Security, TlsError};
-use crate::{PeerCredentials, PeerDialer, StartError};
-
-/// The identity of a node that is to join, and the group that it joins.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Introduced {
-    /// The id of the cluster.
-    pub cluster: ClusterId,
-    /// The id of the node.
-    pub node: NodeId,
-    /// The kind of member that the node will be. A witness keeps no data.
-    pub kind: MemberKind,
-    /// The present members.
-    pub members: Configuration,
-}
-
-/// The knowledge that running members have of a node whose data directory is empty.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Recognition {
-    /// None of those that answer knows the node as more than one of the first members of a new group.
-    Unknown,
-    /// A running group has added the node, and waits for its first start.
-    Expected(Box<Introduced>),
-    /// The member at this address was in contact with the node before, so the node has lost its data. The server then
-    /// refuses to start.
-    Remembered(String),
-    /// A recovered cluster adds the node when it asks.
-    Invited(Invitation),
-}
+use crate::{PeerCredentials, PeerDialer};
 
 /// The reason why a node that is to join does not learn its id.
 #[derive(Debug, thiserror::Error)]
@@ -105,7 +76,8 @@ pub fn find_previous_contact(
     let answers = PeerCredentials::from(tls.cloned())
         .dialer()?
         .answers(members, address);
-    Ok(first_to_remember(answers))
+    let remembering = answers.into_iter().find(|(_, answer)| answer.was_here);
+    Ok(remembering.map(|(member, _)| member))
 }
 
 /// Asks all `members` at the same time what they know of the node at `address`, whose data directory is empty.
@@ -149,7 +121,7 @@ impl PeerDialer {
         let mut error = InquiryError::Nobody;
         for member in members {
             let asking = async { ask(member, address, security).await.map_err(into_io) };
-            match block_on(asking).flatten().map(introduced) {
+            match block_on(asking).flatten().map(|answer| Introduced::of(&answer)) {
                 Ok(Some(introduced)) => return Ok(introduced),
                 Ok(None) => {
                     let address = address.to_owned();
@@ -170,41 +142,12 @@ impl PeerDialer {
     #[must_use]
     pub fn recognize(&self, members: &[String], address: &str) -> Recognition {
         let answers = self.answers(members, address);
-        let introductions = Vec::from_iter(answers.iter().map(|(_, answer)| answer));
-        match Invitation::find(address, &introductions) {
-            Some(invitation) => Recognition::Invited(invitation),
-            None => recognition(answers),
-        }
-    }
-
-    /// Asks `peers`, which are pairs of a name and an address, whether restored data may be started. Blocks meanwhile.
-    ///
-    /// This is for `quorate-server`, and may change in any release.
-    #[doc(hidden)]
-    pub fn check_first_start(
-        &self,
-        mut first_start: FirstStart,
-        peers: &[(&str, String)],
-    ) -> Result<(), RestoreConflict> {
-        let addresses = Vec::from_iter(peers.iter().map(|(_, address)| address.clone()));
-        let answers = self.answers(&addresses, "");
-        let data_at = |address: &String| {
-            let Some((_, answer)) = answers.iter().find(|(member, _)| member == address) else {
-                return PeerData::Unreachable;
-            };
-            if Provenance::of(answer).is_some_and(|data| data.is_active) {
-                PeerData::Serving(answer.cluster)
-            } else {
-                PeerData::Leaderless(answer.cluster)
-            }
-        };
-        first_start.check(&Vec::from_iter(
-            peers.iter().map(|(name, address)| (*name, data_at(address))),
-        ))
+        let answers = Vec::from_iter(answers.iter().map(|(member, answer)| (member.as_str(), answer)));
+        Recognition::of(address, &answers)
     }
 
     fn answers(&self, members: &[String], address: &str) -> Answers {
-        let asking = ask_all(members, address, self.security.clone());
+        let asking = ask_all(members, address, self);
         // Without a runtime, no member can be reached.
         block_on(asking).unwrap_or_default()
     }
@@ -213,69 +156,24 @@ impl PeerDialer {
 /// The members that have answered, each with its answer.
 type Answers = Vec<(String, Introduction)>;
 
-fn recognition(answers: Answers) -> Recognition {
-    // A member that lags behind may still have the former node at this address, under another id.
-    let is_remembered = |node| {
-        let mut remembering = answers.iter().filter(|(_, answer)| answer.was_here);
-        remembering.any(|(_, answer)| answer.node == node)
-    };
-    // The first members of a new group vote from the start. Members that were added learn first.
-    let is_expected = |answer: &Introduction| {
-        answer.node.is_some_and(|node| !answer.members.is_voter(node)) && !is_remembered(answer.node)
-    };
-    let expecting = answers.iter().find(|(_, answer)| is_expected(answer));
-    if let Some(introduced) = expecting.and_then(|(_, answer)| introduced(answer.clone())) {
-        return Recognition::Expected(Box::new(introduced));
-    }
-    first_to_remember(answers).map_or(Recognition::Unknown, Recognition::Remembered)
-}
-
-fn first_to_remember(answers: Answers) -> Option<String> {
-    let remembering = answers.into_iter().find(|(_, answer)| answer.was_here);
-    remembering.map(|(member, _)| member)
-}
-
-/// The id of the cluster according to the first of the other nodes in `config` that answers. A library's node that
-/// joins with an empty directory adopts it.
+/// The id of the cluster according to the first of the other nodes in `config` that answers.
 pub(crate) fn cluster_of_peers(config: &Config) -> Option<ClusterId> {
-    let security = PeerDialer::of(config).ok()?.security;
+    let dialer = PeerDialer::of(config).ok()?;
     let others = config.peers.iter().filter(|(node, _)| **node != config.node);
     let others = Vec::from_iter(others.map(|(_, member)| member.clone()));
     let first = async {
         // Nobody waits for the slower ones.
-        let mut asking = begin_asking(&others, "", security);
+        let mut asking = begin_asking(&others, "", &dialer, HANDSHAKE);
         loop {
             // A node that is joining too may not know the id yet.
-            if let Ok(Some((_, answer))) = asking.join_next().await?
+            if let Ok((_, Ok(answer))) = asking.join_next().await?
                 && !answer.members.is_unknown()
             {
                 return Some(answer.cluster);
             }
         }
     };
-    block_on(async { timeout(HANDSHAKE, first).await.ok()? }).ok()?
-}
-
-/// Refuses the first start of a library's restored node while one of its peers runs another cluster. Managed members
-/// and the server make this check earlier.
-pub(crate) fn check_restored_node(config: &Config) -> Result<(), StartError> {
-    if config.is_managed || config.host == Host::Server || !config.data_dir.is_dir() {
-        return Ok(());
-    }
-    // The start itself reports what is wrong with the directory.
-    let Ok(disk) = OsDisk::open(&config.data_dir) else {
-        return Ok(());
-    };
-    let Some(first_start) = FirstStart::of(&disk)? else {
-        return Ok(());
-    };
-    let others = config.peers.iter().filter(|(node, _)| **node != config.node);
-    let peers = Vec::from_iter(others.map(|(_, address)| (address.as_str(), address.clone())));
-    match PeerDialer::of(config)?.check_first_start(first_start, &peers) {
-        Ok(()) => Ok(()),
-        Err(RestoreConflict::Running(address, cluster)) => Err(StartError::OtherCluster { address, cluster }),
-        Err(conflict) => Err(StartError::config("data_dir", conflict)),
-    }
+    block_on(first).ok()?
 }
 
 /// Asks the process at the address of `peer` for the random id of its current run (see `memory`).
@@ -291,37 +189,33 @@ pub(super) async fn find_start(shared: &TransportContext, peer: NodeId, address:
     }
 }
 
-fn introduced(introduction: Introduction) -> Option<Introduced> {
-    let node = introduction.node?;
-    Some(Introduced {
-        cluster: introduction.cluster,
-        node,
-        kind: introduction.members.kind(node),
-        members: introduction.members,
-    })
-}
-
 /// Asks all `members` at the same time. The answers are in their order.
-pub(super) async fn ask_all(members: &[String], address: &str, security: Option<Arc<Security>>) -> Answers {
-    let answers = begin_asking(members, address, security).join_all().await;
-    let mut answers: Answers = answers.into_iter().flatten().collect();
-    answers.sort_by_key(|(member, _)| members.iter().position(|it| it == member));
+pub(super) async fn ask_all(members: &[String], address: &str, dialer: &PeerDialer) -> Answers {
+    let mut answers = begin_asking(members, address, dialer, INQUIRY_TIMEOUT)
+        .join_all()
+        .await;
+    answers.sort_by_key(|(position, _)| *position);
     answers
+        .into_iter()
+        .filter_map(|(position, answer)| Some((members[position].clone(), answer.ok()?)))
+        .collect()
 }
 
-fn begin_asking(
+/// Starts one task for each of `members`, which returns its position and its answer about `address`.
+pub(crate) fn begin_asking(
     members: &[String],
     address: &str,
-    security: Option<Arc<Security>>,
-) -> JoinSet<Option<(String, Introduction)>> {
+    dialer: &PeerDialer,
+    limit: Duration,
+) -> JoinSet<(usize, io::Result<Introduction>)> {
     let mut asking = JoinSet::new();
-    for member in members {
-        let member = member.clone();
+    for (position, member) in members.iter().cloned().enumerate() {
         let address = address.to_owned();
-        let security = security.clone();
+        let security = dialer.security.clone();
         asking.spawn(async move {
-            let answer = ask(&member, &address, security.as_deref()).await.ok()?;
-            Some((member, answer))
+            let answer = timeout(limit, ask(&member, &address, security.as_deref())).await;
+            let answer = answer.unwrap_or(Err(ConnectionError::TimedOut));
+            (position, answer.map_err(into_io))
         });
     }
     asking
@@ -383,71 +277,11 @@ impl TransportContext {
     /// Answers an inquiry with the members, and with the id of the one that has the given address.
     pub(super) fn introduce(&self, inquiry: &Inquiry) -> Introduction {
         let roster = self.roster();
-        let members = roster.configuration();
-        let is_there = |node: &NodeId| {
-            let context = MemberContext::of(&members.info(*node));
-            context.addresses.contains(&inquiry.address)
-        };
-        let node = members.members().into_iter().find(is_there);
-        let mut admission = self.admission();
-        if let Some(rival) = inquiry.rival {
-            admission.relatives.on_reported_by(ClusterId(rival));
-        }
-        Introduction {
-            cluster: self.identity.cluster,
-            node,
-            members: members.as_ref().clone(),
-            was_here: match node {
-                Some(node) => admission.known.has_seen(node),
-                None => admission.may_have_removed(&inquiry.address, &roster),
-            },
-            provenance: Some(admission.relatives.provenance().encode()),
-            start: self
-                .start_checks
-                .own_start()
-                .map(|start| (self.identity.node, start.name())),
-        }
+        self.admission().introduce(inquiry, &roster)
     }
 }
 
+/// Covers the connection, the TLS handshake and the answer.
+pub const INQUIRY_TIMEOUT: Duration = HANDSHAKE.saturating_mul(3);
 /// The time for asking a caller's address who is there. The caller waits for [`HANDSHAKE`] meanwhile.
 const CALL_BACK: Duration = HANDSHAKE.saturating_sub(Duration::from_secs(1));
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The answer of a member that has node 4 at the address as a learner, if `id` is 4, and else as a voter.
-    fn answer(id: u64, was_here: bool) -> (String, Introduction) {
-        let answer = Introduction {
-            provenance: None,
-            cluster: ClusterId(7),
-            node: Some(NodeId(id)),
-            members: Configuration::new([1, 2, 3].map(NodeId), [NodeId(4)]).unwrap(),
-            was_here,
-            start: None,
-        };
-        (format!("{id}"), answer)
-    }
-
-    #[test]
-    fn a_node_is_expected_if_it_was_added_and_never_there() {
-        let expected = |answers: &[(u64, bool)]| {
-            let answers = answers.iter().map(|(id, was_here)| answer(*id, *was_here));
-            match recognition(answers.collect()) {
-                Recognition::Expected(introduced) => introduced.node == NodeId(4),
-                Recognition::Unknown | Recognition::Remembered(_) | Recognition::Invited(_) => false,
-            }
-        };
-        assert!(expected(&[(4, false)]));
-        assert!(expected(&[(3, true), (4, false)]), "the first one lags behind");
-        assert!(
-            !expected(&[(4, false), (4, true)]),
-            "it was there, and lost its data"
-        );
-        assert!(!expected(&[(3, false)]), "a first member of a new group");
-        assert_eq!(recognition(Vec::new()), Recognition::Unknown);
-        let remembered = recognition(vec![answer(3, false), answer(3, true)]);
-        assert_eq!(remembered, Recognition::Remembered("3".to_owned()));
-    }
-}

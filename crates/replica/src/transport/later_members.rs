@@ -73,12 +73,13 @@ pub(super) fn lacks_reply_address(shared: &TransportContext) -> bool {
 
 /// The members according to each peer that answers.
 async fn ask(shared: &TransportContext) -> Vec<Configuration> {
-    let security = shared.security.clone();
     let mut addresses: BTreeSet<String> = shared.roster().known_addresses().cloned().collect();
     // Every member in this node's log may have lost its data since, so the list of wanted members is asked too.
     addresses.extend(shared.requests.listed_addresses());
     let addresses = Vec::from_iter(addresses);
-    let answers = inquiry::ask_all(&addresses, "", security).await.into_iter();
+    let answers = inquiry::ask_all(&addresses, "", &shared.requests.dialer)
+        .await
+        .into_iter();
     let of_peers = answers.filter(|(_, answer)| answer.cluster == shared.identity.cluster);
     of_peers.map(|(_, answer)| answer.members).collect()
 }

@@ -67,11 +67,6 @@ impl StartChecks {
         }
     }
 
-    /// The present start of this node.
-    pub(super) fn own_start(&self) -> Option<StartRecord> {
-        self.own.start()
-    }
-
     /// Notes an attempt to reach a member.
     pub(super) fn tried(&self, peer: NodeId) {
         self.tried.lock().insert(peer);

@@ -75,10 +75,11 @@ use crate::error::{StartError, Stopped};
 use crate::storage::{Identity, KnownPeers, ProgressFile, Snapshots};
 use crate::tls::Security;
 use credentials::PeerDialer;
-pub use inquiry::{InquiryError, Introduced, Recognition, find_previous_contact, inquire, recognize};
+pub use inquiry::{InquiryError, find_previous_contact, inquire, recognize};
 pub(crate) use links::{Link, LinkState, LinkStep, Links};
 use memory::StartChecks;
 use off_loop::OffLoop;
+pub(crate) use off_loop::block_on;
 use peer_streams::SendQueues;
 pub(crate) use process_status::{Questioner, Waiting, answer};
 pub(crate) use requests::{Listed, Requests};
@@ -157,6 +158,14 @@ impl Outbox {
     /// a peer may know that its directory is outdated.
     pub(crate) fn has_tried_all(&self) -> bool {
         self.start_checks.has_tried_all(&self.roster.borrow())
+    }
+
+    /// Returns true once, when no former peer has claimed this node in time (see `relatives`).
+    pub(crate) fn end_wait_for_claim(&self, election_timeout: Duration) -> bool {
+        let mut admission = self.start_checks.admission.lock();
+        admission
+            .lone_bootstrap
+            .end_wait(self.origin.elapsed(), election_timeout)
     }
 
     /// Sets the members.
@@ -497,12 +506,15 @@ impl Transport {
         })
     }
 
-    /// Returns a function that reports split brain, or that this node is waiting for an import.
+    /// Returns a function that reports split brain, or that this node is waiting for an import or for newer data.
     pub(crate) fn admission_finding(&self) -> crate::health::AdmissionFinding {
         let checks = Arc::clone(&self.shared.start_checks);
+        let origin = self.shared.origin;
         Box::new(move |status| {
             let admission = checks.admission.lock();
+            let hold = admission.hold.filter(|_| origin.elapsed() >= QUIET_HOLD);
             import_finding(&admission.founding, status)
+                .or_else(|| Some(hold?.finding(status.id)))
                 .or_else(|| admission.lone_bootstrap.finding(status.id))
                 .or_else(|| admission.relatives.finding(status.id))
         })
@@ -560,4 +572,6 @@ fn connection_limits(config: &Config) -> ConnectionLimits {
     }
 }
 
+/// A follower that has missed writes is held until it hears from its leader, which is part of a normal restart.
+const QUIET_HOLD: Duration = Duration::from_secs(3);
 const LEAST_TIMEOUT: Duration = Duration::from_secs(1);

@@ -50,8 +50,14 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 /// Runs `work` and the tasks that it spawns on a runtime of their own, for a caller that blocks.
-pub(super) fn block_on<T: Send>(work: impl Future<Output = T> + Send) -> std::io::Result<T> {
-    let run = || Ok(Builder::new_current_thread().enable_all().build()?.block_on(work));
+pub(crate) fn block_on<T: Send>(work: impl Future<Output = T> + Send) -> std::io::Result<T> {
+    let run = || {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let result = runtime.block_on(work);
+        // Dropping the runtime would wait for a DNS lookup whose answer is no longer needed.
+        runtime.shutdown_background();
+        Ok(result)
+    };
     // The caller may be in a runtime, where no other one can be run.
     let done = std::thread::scope(|scope| scope.spawn(run).join());
     done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -130,16 +130,17 @@ pub(super) async fn handle_claim(shared: &TransportContext, inquiry: &Inquiry) {
     };
     let roster = shared.roster();
     let must_stop = shared.admission().on_claim(&claim, &roster);
-    // A members file overrides the claim, and a node without a gate could not be recovered.
-    if !must_stop || shared.is_managed || shared.requests.gate.is_none() {
+    // A members file overrides the claim. Without a gate, any acknowledged writes could not be recovered.
+    let may_lose_writes = shared.requests.gate.is_none() && !shared.admission().lone_bootstrap.is_waiting();
+    if !must_stop || shared.is_managed || may_lose_writes {
         return;
     }
 
     let reason = format!(
-        "this member {}. If its data volume is not mounted, mount it. Otherwise, run {} on this machine. \
+        "this member {}. If its data volume is not mounted, mount it. Otherwise, replace it with {}. \
          To create a new cluster, stop the old members and empty this directory",
         claim.problem(),
-        shared.host.complete_recovery()
+        shared.host.replace_member()
     );
     let cluster = shared.identity.cluster;
     let disk = Arc::clone(&shared.disk);

@@ -156,7 +156,13 @@ async fn replace_wiped_member(cluster: &mut Members, refusal: &str) {
     all_hold(cluster, b"a").await;
     cluster.all_have_met().await;
     wipe(cluster, 1).await;
-    cluster.start_node(1);
+    let refused = cluster.config(1).start::<App>().unwrap_err();
+    assert_says(refused, &["has already been part of the cluster"]);
+
+    // A node that reaches no peer at its start is rejected by them later.
+    cluster.stop_node(2).await;
+    cluster.stop_node(3).await;
+    start(cluster, &[1, 2, 3]);
     reports(cluster.node(1), refusal).await;
     assert_eq!(cluster.status(1).await.term.0, 0);
     cluster.stop_node(1).await;

@@ -54,7 +54,7 @@ pub(crate) async fn prepare(node: Arc<Node>, own: Member, ready: watch::Sender<b
 
 /// Waits until the member has been without a leader for the configured time, but for no less than an election may
 /// take, and has applied all entries that its disk knows to be committed. Never returns for a member with an
-/// empty log, which would show an empty keyspace whatever the cluster holds.
+/// empty log, which would show an empty keyspace whatever the cluster holds, or with data that its backup contradicts.
 async fn left_alone(node: &Node) {
     let (mut raft, config) = (node.watch_raft(), node.config());
     let timeout = config.leader_patience.max(ELECTIONS * config.election_timeout);
@@ -62,7 +62,8 @@ async fn left_alone(node: &Node) {
         let waited = tokio::time::timeout(timeout, raft.wait_for(|status| status.leader.is_some()));
         let is_led = waited.await.is_ok();
         let status = node.raft();
-        if !is_led && status.last.index > Index(0) && status.applied_index >= status.commit_index {
+        let has_usable_data = status.last.index > Index(0) && !node.replica().is_held();
+        if !is_led && has_usable_data && status.applied_index >= status.commit_index {
             return;
         }
         // The timeout counts from the moment at which a leader is lost.

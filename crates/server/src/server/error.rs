@@ -2,6 +2,7 @@
 
 use std::io;
 
+use quorate::config::Host;
 use thiserror::Error;
 
 use crate::compat::SaltError;
@@ -91,6 +92,14 @@ pub enum StartError {
     /// The data directory is empty, and a recovered cluster expects this member. [`crate::ServerProcess`] joins it.
     #[error("the data directory is empty, and cluster {} was recovered without this member; add the member to it", .0.cluster)]
     Invited(quorate::succession::Invitation),
+    /// The continuous backup or a late mount contradicts the data directory.
+    #[error("refusing to start from {directory}: {}", Host::Server.specialize(&conflict.with_advice()))]
+    Refused {
+        /// The data directory.
+        directory: String,
+        /// The evidence.
+        conflict: quorate::error::Conflict,
+    },
     /// The member requires TLS, but the peers at these addresses accept only plaintext.
     #[error(
         "cannot require TLS yet, because these peers accept only plaintext: {}. Restart each member with \

@@ -20,6 +20,7 @@ mod health;
 mod hostile;
 mod hostile_http;
 mod http;
+mod incidents;
 mod kv;
 mod later_starts;
 mod lease;

@@ -71,7 +71,7 @@ impl Access {
             unread: Vec::new(),
             unreachable: Vec::new(),
             own_backup: member.options.backup.clone(),
-            is_own_backup: sources.examines_own_backup(),
+            is_own_backup: sources.examines_own_backup,
             admin: file.and_then(|file| file.settings.admin_certificate),
             keeps_current,
         };

@@ -2,12 +2,11 @@
 
 use crate::backup::watch;
 use crate::privileges::read_as_operator;
-use crate::recover::prepare::Prepared;
 use crate::recover::sources::{LocalCopy, Sources};
 use crate::snapshot::interruptible;
 use anyhow::{Context, bail, ensure};
 use quorate::archive::{ArchiveConfig, ArchiveError, Scratch};
-use quorate::recovery::{Activity, Slot, SourceId, Survey};
+use quorate::recovery::{Activity, RestoreDirectory, Slot, SourceId, Survey};
 use quorate_kv::AccessList;
 use quorate_server::offline::Entries;
 use quorate_server::{Archived, Backup, HashCheck, Losses, OfflineState, current_access};
@@ -37,7 +36,7 @@ pub(super) async fn read(
         }
         SourceId::Backup(lineage) => return of_backup(sources, own_backup.cloned(), *lineage).await,
         SourceId::Path(name) => {
-            let (copy, _) = sources.paths.get(name).context("it was not examined")?;
+            let copy = sources.paths.get(name).context("it was not examined")?;
             block_in_place(|| read_as_operator(|| of_copy(copy)))?
         }
         SourceId::Member(..) | _ => bail!(RUN_THERE),
@@ -79,10 +78,9 @@ async fn of_backup(
 ) -> anyhow::Result<(AccessList, Option<ArchiveError>)> {
     let backup = sources.backup.clone().context("it was not examined")?;
     // The plan has checked the free space of this disk, and the next command removes what a killed one leaves there.
-    let (workspace, directory) = Prepared::create(&sources.client.data_dir, RandomState::new().hash_one(()))?;
+    let directory = RestoreDirectory::create(&sources.client.data_dir, RandomState::new().hash_one(()))?;
     interruptible(move |stop| {
-        let _workspace = workspace;
-        let scratch = Scratch::within(&directory)?;
+        let scratch = Scratch::within(directory.path())?;
         let replay = |config: &ArchiveConfig| {
             Archived::latest_access(&config.open()?, lineage, &scratch, &mut watch(stop))
         };

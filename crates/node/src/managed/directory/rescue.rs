@@ -9,28 +9,19 @@ use quorate_wal::{Disk, OpenMode};
 
 use super::{Directory, ROOT};
 use crate::codec::frame::ClusterId;
+use crate::startup::undecided_note;
 use crate::storage::file_copy::{Draft, parent_of};
-use crate::storage::{SET_ASIDE, StorageError, layout};
+use crate::storage::{StorageError, layout};
 
 impl Directory {
-    /// Returns the path of the *note*, an empty directory, which says that the data of `cluster` must not be started,
-    /// because clients have seen another cluster in its place.
-    pub(crate) fn undecided_note(cluster: ClusterId) -> String {
-        format!("{SET_ASIDE}/undecided-{cluster}")
-    }
-
+    /// Creates the [note](undecided_note) that keeps the data of `cluster` from starting.
     pub(crate) fn mark_undecided(&self, cluster: ClusterId) -> Result<(), StorageError> {
-        self.change_and_complete(|| self.create_durably(&Self::undecided_note(cluster)))
+        self.change_and_complete(|| self.create_durably(&undecided_note(cluster)))
     }
 
     /// The removal of the note is not synced. If a crash undoes it, the process is merely more cautious than necessary.
     pub(crate) fn mark_decided(&self, cluster: ClusterId) -> Result<(), StorageError> {
-        self.discard(&Self::undecided_note(cluster))
-    }
-
-    /// A failed listing counts as a note, because it must not release blocked data.
-    pub(crate) fn is_undecided(&self, cluster: ClusterId) -> bool {
-        self.try_exists(Self::undecided_note(cluster)).unwrap_or(true)
+        self.discard(&undecided_note(cluster))
     }
 
     /// Durably copies the node's files in `source` to [`Self::NEW_DATA`].

@@ -8,10 +8,11 @@
 //! - Nothing here changes any state. Callers that act on the reason use [`Blocker`], never the message text.
 //! - No message advises deleting a data directory, because it may hold the only copy of acknowledged writes.
 
-use super::{Conflict, Lifecycle, State};
+use super::{Lifecycle, State};
 use crate::codec::frame::ClusterId;
 use crate::health::RUN_RECOVERY;
 use crate::managed::{PriorData, Recovery, Wait, Wanted};
+use crate::startup::Conflict;
 use crate::storage::StorageError;
 
 /// The condition that keeps a member from starting its node.
@@ -47,7 +48,7 @@ impl Lifecycle {
         }
 
         if let State::Contested(contested) = &self.state {
-            return contested.conflict.as_ref().map(Blocker::Contested);
+            return contested.startup.conflict().map(Blocker::Contested);
         }
 
         // The process has usable data of `cluster`, but a survivor may have replaced that cluster.
@@ -91,7 +92,9 @@ impl Lifecycle {
                  file only if {0:?} has not bootstrapped a new cluster or has lost its data",
                 line.survivor
             ),
-            Blocker::Contested(conflict) => format!("member {name:?} is not serving: {conflict}"),
+            Blocker::Contested(conflict) => {
+                format!("member {name:?} is not serving: {}", conflict.with_advice())
+            }
             Blocker::Restore => format!(
                 "member {name:?} is waiting for a restore into its data directory to finish; if the \
                  restore was interrupted, run it again, or delete the `unfinished-restore` subdirectory \

@@ -1,7 +1,8 @@
 //! The state machine of a managed process, and its decision about which data a node starts with.
 //!
 //! A *process* outlives the Raft *nodes* that it runs: when its data becomes unusable, it starts another node with a
-//! new member ID. The caller runs the nodes and the network, and executes each [`Next`] step.
+//! new member ID. Whether intact data may start is decided by [`Startup`](crate::startup::Startup), as for any member.
+//! The caller runs the nodes and the network, and executes each [`Next`] step.
 //!
 //! ```text
 //! start ─┬─ Open ───────────────────────────────> on_started, reconcile … ─> on_stopped ─> start
@@ -38,11 +39,9 @@ use std::time::Duration;
 use quorate_raft::{Index, NodeId};
 
 pub use self::blocker::Blocker;
-pub use self::contested::Conflict;
 use self::contested::Contested;
 use self::late_mount::Hidden;
 use self::newer_data::CheckedLine;
-pub use self::newer_data::{BackupCheck, BackupFailure, BackupReader};
 use self::rejoin::Destination;
 use self::running::Running;
 pub use self::running::{Actions, Stop};
@@ -51,6 +50,7 @@ use super::recovery::RecoveryWatch;
 use super::{Answers, Assignment, Backup, Directory, PriorData, Recovery, Wanted};
 use crate::codec::frame::ClusterId;
 use crate::source::Data;
+use crate::startup::{BackupReader, Hold};
 use crate::storage::ancestry::Ancestry;
 use crate::storage::{Damage, Remedy, StorageError, identity};
 
@@ -73,6 +73,8 @@ pub struct Lifecycle {
     backup_reader: Option<BackupReader>,
     /// The last `recover` line that was compared with the backup.
     checked_line: Option<CheckedLine>,
+    /// The evidence that the usable data is outdated.
+    hold: Option<Hold>,
     state: State,
 }
 
@@ -175,6 +177,7 @@ impl Lifecycle {
             local_data: None,
             backup_reader: None,
             checked_line: None,
+            hold: None,
             state: State::Stopped,
         }
     }
@@ -217,6 +220,7 @@ impl Lifecycle {
         self.rescue_hidden_data()?;
         self.local_data = None;
         self.checked_line = None;
+        self.hold = None;
         if self.has_retired_data() {
             self.unusable = Some(UnusableData::Outdated);
         }
@@ -262,7 +266,7 @@ impl Lifecycle {
             return Ok(None);
         }
         if let Some(cluster) = cluster
-            && let Some(contested) = self.find_contest(cluster)?
+            && let Some(contested) = self.begin_startup(cluster)?
         {
             self.state = State::Contested(Box::new(contested));
             return Ok(None);
@@ -276,6 +280,12 @@ impl Lifecycle {
             return Ok(None);
         }
         Ok(Some(Next::Open))
+    }
+
+    /// Returns the hold with which the node of [`Next::Open`] must start.
+    #[must_use]
+    pub fn hold(&self) -> Option<Hold> {
+        self.hold
     }
 
     /// Returns the ID and the first revision of the restored cluster, if [`Self::end_recovery`] would install it. The

@@ -14,35 +14,11 @@ use std::time::Duration;
 
 use quorate_raft::{EntryId, Index, MemberKind};
 
-use super::{Conflict, Lifecycle};
-use crate::codec::frame::ClusterId;
+use super::Lifecycle;
 use crate::health::RUN_RECOVERY;
-use crate::managed::{Answers, Recovery, State, Wanted, inspect};
+use crate::managed::{Answers, Recovery, State, Wanted};
 use crate::source::{Slot, Source, SourceId};
-use crate::storage::ancestry::Ancestry;
-use crate::storage::outline::Outline;
-
-/// A function that returns the latest state of each lineage in the continuous backup. It may block for a bounded time.
-pub type BackupReader = Box<dyn Fn(BackupCheck) -> Result<Vec<Source>, BackupFailure> + Send + Sync>;
-
-/// The reason why the continuous backup was not read. The reader has logged it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BackupFailure {
-    /// The location is unreachable, or its contents are unusable.
-    Unavailable,
-    /// The backup exists, but needs another key. Contains the error message.
-    Key(String),
-}
-
-/// The occasion on which the continuous backup is read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BackupCheck {
-    /// A node of this cluster, whose log ends at this index, is about to start. This is routine, so the wait must be
-    /// short. The reader may return nothing if the newest lineage belongs to that cluster and has no later entry.
-    Start(ClusterId, Index),
-    /// A `recover` line is about to take effect.
-    Recovery,
-}
+use crate::startup::{BackupCheck, BackupFailure, BackupReader, successor_among};
 
 /// Whether a `recover` line that matches this member may take effect.
 pub(super) enum LineVerdict {
@@ -110,7 +86,9 @@ impl Lifecycle {
             Ok(lineages) => self.newer_lineage(line, &lineages).map(Objection::NewerBackup),
             Err(BackupFailure::Key(error)) => Some(Objection::Key(error)),
             // An outage does not refute what an earlier read has shown.
-            Err(BackupFailure::Unavailable) => earlier.and_then(|checked| checked.objection),
+            Err(BackupFailure::Unavailable | BackupFailure::OutdatedKey) => {
+                earlier.and_then(|checked| checked.objection)
+            }
         };
         self.checked_line = Some(CheckedLine {
             line: line.clone(),
@@ -126,45 +104,8 @@ impl Lifecycle {
             let log = lineage.data.log.as_ref();
             log.is_some_and(|log| log.cluster == line.cluster && is_newer(line, log.last, log.last.index))
         });
-        let newer = self.successor_among(lineages, line.cluster).or(longer)?;
+        let newer = successor_among(lineages, line.cluster, self.directory.disk().as_ref()).or(longer)?;
         Some(newer.id.clone())
-    }
-
-    /// Compares the local data, which belongs to `cluster`, with the continuous backup.
-    pub(super) fn conflict_with_backup(&self, cluster: ClusterId) -> Result<Option<Conflict>, BackupFailure> {
-        let Some(read_backup) = &self.backup_reader else {
-            return Ok(None);
-        };
-        // An unreadable log does not count as behind, because opening it reports the actual problem.
-        let last = Outline::last_index(self.directory.disk(), inspect::GROUP).unwrap_or(Index(u64::MAX));
-        let lineages = read_backup(BackupCheck::Start(cluster, last))?;
-        if let Some(successor) = self.successor_among(&lineages, cluster) {
-            return Ok(successor.data.cluster().map(Conflict::Succeeded));
-        }
-
-        // If a copy of the cluster has written one lineage, the members may be continuing another.
-        let logs = lineages.iter().filter_map(|lineage| lineage.data.log.as_ref());
-        let shortest = logs
-            .filter(|log| log.cluster == cluster)
-            .map(|log| log.committed)
-            .min();
-        Ok(shortest
-            .filter(|backed_up| *backed_up > last)
-            .map(|backed_up| Conflict::Behind { last, backed_up }))
-    }
-
-    fn successor_among<'a>(&self, lineages: &'a [Source], cluster: ClusterId) -> Option<&'a Source> {
-        let newest = lineages.iter().max_by_key(|lineage| &lineage.id)?;
-        let writer = newest.data.cluster().filter(|writer| *writer != cluster)?;
-        // Only a related cluster can add a lineage to a backup. An unrelated backup is a wrong setting, which health
-        // checks report, and must not cause an outage.
-        let follows_own_lineage = lineages
-            .iter()
-            .any(|lineage| lineage.data.cluster() == Some(cluster));
-        let is_related = follows_own_lineage || newest.data.ancestry.ancestors.contains_key(&cluster);
-        // An ancestor that has come back also starts a new lineage, but does not supersede this cluster.
-        let own = Ancestry::read(self.directory.disk().as_ref()).unwrap_or_default();
-        (is_related && !own.ancestors.contains_key(&writer)).then_some(newest)
     }
 }
 

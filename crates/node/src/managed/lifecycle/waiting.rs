@@ -87,13 +87,10 @@ impl Lifecycle {
         })
     }
 
-    /// Records that a node of `cluster` has connected while no node is running here. This delays a bootstrap, and
-    /// can release a member that lags behind the backup, if its members file does not list that node.
+    /// Records that a node of `cluster` has connected while no node is running here. This delays a bootstrap.
     pub fn on_peer_connection(&mut self, cluster: ClusterId) {
         if let State::Joining(joining) = &mut self.state {
             joining.joiner.on_peer_connection(cluster);
-        } else if let State::Contested(contested) = &mut self.state {
-            contested.on_peer_connection(cluster);
         }
     }
 

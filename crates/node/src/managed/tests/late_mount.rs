@@ -1,6 +1,7 @@
 //! Tests for a data directory that is exchanged while a node runs.
 
 use super::*;
+use crate::startup::Conflict;
 use crate::storage::ancestry::Ancestry;
 use crate::storage::{Options, Storage};
 

@@ -5,6 +5,7 @@ use std::ops::Range;
 use super::late_mount::open_storage;
 use super::*;
 use crate::source::{Data, LogSummary, Source, SourceId};
+use crate::startup::{BackupFailure, Hold};
 use crate::storage::ancestry::Ancestry;
 use crate::succession::Provenance;
 
@@ -115,102 +116,32 @@ fn member_starts_once_the_backup_no_longer_shows_a_successor() {
     assert_eq!(process.start(&wanted).unwrap(), Some(Next::Open));
 }
 
-fn behind_the_backup(wanted: Wanted) -> (Lifecycle, Inputs) {
-    let disk = MemDisk::new();
-    drop(open_storage(&disk, CLUSTER));
-    let mut process = Lifecycle::new("b", directory(&disk));
-    let log = LogSummary {
-        cluster: CLUSTER,
-        committed: Index(5),
-        ..LogSummary::default()
-    };
-    let data = Data {
-        log: Some(log),
-        ..Data::default()
-    };
-    set_backup(
-        &mut process,
-        Ok(vec![Source {
-            id: SourceId::Backup(Some(1)),
-            data,
-        }]),
-    );
-    assert_eq!(process.start(&wanted).unwrap(), None);
-
-    let inputs = Inputs {
-        wanted: Arc::new(wanted),
-        now: Duration::ZERO,
-        fresh_id: NodeId(7),
-        backup: Backup::Absent,
-        expects_cluster: false,
-    };
-    (process, inputs)
-}
-
 #[test]
-fn member_behind_the_backup_waits_for_a_peer_and_still_obeys_a_recover_line() {
+fn member_behind_the_backup_starts_with_a_hold_and_still_obeys_a_recover_line() {
     for (wanted, expected) in [
         ("a=h:1,b=h:2,c=h:3".parse().unwrap(), Some(Next::Open)),
         (list_with_line(), None),
     ] {
-        let (mut process, inputs) = behind_the_backup(wanted);
-        for (caller, expected) in [
-            (ClusterId(9), None),
-            (CLUSTER, None),
-            (CLUSTER, None),
-            (CLUSTER, expected),
-        ] {
-            process.on_peer_connection(caller);
-            assert_eq!(process.decide(&inputs, &Answers::default()).unwrap(), expected);
-        }
-    }
-}
-
-#[test]
-fn only_a_full_voter_with_the_backed_up_entries_releases_a_member() {
-    let voter = Membership {
-        cluster: CLUSTER,
-        node: NodeId(1),
-        members: Configuration::new([1, 2, 3].map(NodeId), [NodeId(4)]).unwrap(),
-        commit_index: Index::ZERO,
-        has_leader: false,
-        is_wanted: true,
-        list_checksum: Some(1),
-        durable_index: Index(5),
-        is_intact: true,
-    };
-    let standby = Membership {
-        node: NodeId(4),
-        ..voter.clone()
-    };
-    let rolled_back = Membership {
-        durable_index: Index(4),
-        ..voter.clone()
-    };
-    let old_release = Membership {
-        durable_index: Index::ZERO,
-        list_checksum: None,
-        ..voter.clone()
-    };
-    for (address, peer, expected) in [
-        ("h:1", voter.clone(), Some(Next::Open)),
-        ("h:1", old_release, Some(Next::Open)),
-        ("h:1", rolled_back, None),
-        ("h:3", voter, None),
-        ("h:4", standby, None),
-    ] {
-        let wanted = "a=h:1,b=h:2,c=h:3 witness,d=h:4 standby".parse().unwrap();
-        let (mut process, inputs) = behind_the_backup(wanted);
-        let answer = ProcessStatus {
-            name: "peer".into(),
-            state: State::Member(peer.into()),
-            provenance: None,
+        let disk = MemDisk::new();
+        drop(open_storage(&disk, CLUSTER));
+        let mut process = Lifecycle::new("b", directory(&disk));
+        let log = LogSummary {
+            cluster: CLUSTER,
+            committed: Index(5),
+            ..LogSummary::default()
         };
-        let answers = Answers::from_iter([(address.to_owned(), answer)]);
-        let next = (0..10).find_map(|_| {
-            process.on_peer_connection(CLUSTER);
-            process.decide(&inputs, &answers).unwrap()
-        });
-        assert_eq!(next, expected);
+        let data = Data {
+            log: Some(log),
+            ..Data::default()
+        };
+        let id = SourceId::Backup(Some(1));
+        set_backup(&mut process, Ok(vec![Source { id, data }]));
+
+        assert_eq!(process.start(&wanted).unwrap(), expected);
+        let hold = Hold::Behind {
+            last: Index::ZERO,
+            backed_up: Index(5),
+        };
+        assert_eq!(process.hold(), Some(hold));
     }
 }

@@ -235,7 +235,7 @@ impl History {
         }
         // A backup was restored next to the original cluster, which has everything that the backup has.
         let is_stray_restore = self.is_unused() && !self.is_recovery() && self.is_related_to(other);
-        if is_stray_restore && other.is_serving(survey) {
+        if is_stray_restore && other.is_serving(survey) && !self.was_restored_from_beyond(other) {
             return true;
         }
         // A restore that no member has may be a drill, or may have been rolled back.
@@ -262,6 +262,13 @@ impl History {
                 .iter()
                 .any(|source| source.data.ancestry.accounts_for(log.cluster, log.last))
         })
+    }
+
+    /// True if the cluster was restored from a later entry than `other` has. That is then not the original, but has its
+    /// ID because empty members have bootstrapped it with the same settings.
+    fn was_restored_from_beyond(&self, other: &Self) -> bool {
+        let origin = self.ancestry().ancestors.get(&other.cluster);
+        origin.is_some_and(|origin| other.logs().all(|log| log.last.index < origin.index))
     }
 
     fn is_set_aside(&self) -> bool {

@@ -10,7 +10,7 @@ use quorate_wal::{Disk, DiskOp, Folder, MemDisk, OpenMode};
 use super::*;
 use crate::codec::Incarnation;
 use crate::managed::Directory;
-use crate::storage::{Identity, Options, Storage, bootstrap};
+use crate::storage::{Identity, Options, Storage, StorageError, bootstrap, whole_file};
 
 #[test]
 fn inspection_reports_the_extent_of_a_log() {
@@ -191,6 +191,17 @@ fn corrupt_fence_holds_the_member_until_a_recovery_takes_over() {
     member.on_instruction(fence(1, "a")).unwrap();
     member.on_instruction(Instruction::Cancel(attempt(1))).unwrap();
     assert_eq!(member.duty(), Duty::Hold);
+}
+
+#[test]
+fn fence_of_a_later_release_is_refused() {
+    let disk = old_member();
+    whole_file::replace(&disk, Fence::FILE, "quorate fence\nformat 3\n").unwrap();
+    let refusal = Participant::open(directory(&disk)).err();
+    assert!(
+        matches!(refusal, Some(StorageError::NewerFormat { .. })),
+        "{refusal:?}"
+    );
 }
 
 #[test]

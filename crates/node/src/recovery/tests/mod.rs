@@ -183,6 +183,7 @@ fn apply_word(report: &mut MemberReport, word: &str) {
         "corrupt" => data(report).condition = Condition::Corrupt,
         "disputed" => data(report).is_disputed = true,
         "restored" => data(report).ancestry.recovery = None,
+        "unused" => data(report).ancestry.first_entry = data(report).last().unwrap(),
         "heartbeat" => data(report).current_at = Some(std::time::Duration::from_secs(1)),
         "nameless" => data(report).log = None,
         "compacted" => data(report).log.as_mut().unwrap().term_starts.clear(),

@@ -74,6 +74,10 @@ fn repair_refuses_when_it_is_unnecessary_or_ambiguous() {
             ("a 1|, b 11| retired nameless", "Incomparable"),
             ("a 11|, b 12|", "SplitBrain"),
             ("a 111|, b 111|, c 111|, backup 12| new restored", "SplitBrain"),
+            (
+                "a 2| new restored unused, b 11| serving, c 11| serving",
+                "SplitBrain",
+            ),
             ("a 111| compacted, b 12| compacted", "SplitBrain"),
             ("a 1| serving, b 11| disputed", "SplitBrain"),
             ("a 12| new serving, b 111| serving", "SplitBrain"),

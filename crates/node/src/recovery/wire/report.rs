@@ -32,6 +32,8 @@ pub(super) struct WireReport {
     /// Replaces `fence` if the fence has requests.
     #[prost(string, optional, tag = "11")]
     fence_with_requests: Option<String>,
+    #[prost(uint64, optional, tag = "12")]
+    diverged_lineage: Option<u64>,
 }
 
 impl WireReport {
@@ -52,6 +54,7 @@ impl WireReport {
             free_bytes: report.free_bytes,
             waiting: report.waiting.clone(),
             version: report.version.clone(),
+            diverged_lineage: report.diverged_lineage,
         }
     }
 
@@ -80,6 +83,7 @@ impl WireReport {
             free_bytes: self.free_bytes,
             waiting: self.waiting.as_deref().map(printable),
             version: printable(&self.version),
+            diverged_lineage: self.diverged_lineage,
         })
     }
 }
@@ -183,6 +187,7 @@ impl WireData {
             revision: self.revision,
             required_bytes: self.required_bytes,
             current_at: None,
+            directories: Vec::new(),
         };
         Ok((self.set_aside.map_or(Slot::Current, Slot::SetAside), data))
     }

@@ -28,6 +28,7 @@ fn report() -> MemberReport {
         revision: Some(12),
         required_bytes: 4096,
         current_at: None,
+        directories: Vec::new(),
     };
     let peer = Peer {
         address: "b:2380".into(),
@@ -45,6 +46,7 @@ fn report() -> MemberReport {
         free_bytes: Some(0),
         waiting: Some("fenced".into()),
         version: "1.0.0".into(),
+        diverged_lineage: None,
     }
 }
 
@@ -152,6 +154,17 @@ fn attachments_and_recorded_requests_keep_their_encoding() {
     for response in responses {
         assert_eq!(Response::decode(&response.encode()), Ok(response));
     }
+}
+
+#[test]
+fn report_of_a_diverged_backup_keeps_its_encoding() {
+    let report = MemberReport {
+        diverged_lineage: Some(7),
+        ..report()
+    };
+    let response = Response::Report(Box::new(report));
+    check_golden("recovery_diverged.hex", &[response.encode()]);
+    assert_eq!(Response::decode(&response.encode()), Ok(response));
 }
 
 #[test]

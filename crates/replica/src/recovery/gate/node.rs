@@ -48,6 +48,8 @@ type Handler =
 /// The operations on a node that do not depend on its state machine.
 pub(super) trait Control: Send + Sync {
     fn is_running(&self) -> bool;
+    /// Returns the backup lineage that proves a rollback, even if the node has not stored it yet.
+    fn diverged_lineage(&self) -> Option<u64>;
     /// Proposes a membership that was computed from `status`, without waiting for the result.
     fn propose_members(&self, target: Target, status: &Status);
 }
@@ -55,6 +57,11 @@ pub(super) trait Control: Send + Sync {
 impl<M: Machine> Control for Running<M> {
     fn is_running(&self) -> bool {
         self.stop_signal.reason().is_none()
+    }
+
+    fn diverged_lineage(&self) -> Option<u64> {
+        let (_, report) = self.archiving.as_ref()?.report();
+        report.diverged_lineage
     }
 
     fn propose_members(&self, target: Target, status: &Status) {

@@ -180,6 +180,7 @@ impl State {
         let mut data = inspect::running(self.directory.disk(), node.cluster, &status)?;
         data.revision = node.revision();
         report.data.insert(Slot::Current, data);
+        report.diverged_lineage = node.control.upgrade().and_then(|node| node.diverged_lineage());
         // Followers and learners forget a leader that is silent for an election timeout.
         if status.leader.is_some() {
             report.activity = Activity::Serving;

@@ -25,7 +25,8 @@ impl Problems {
     /// Summarizes `findings`. A member's `reported` problem counts only if its finding is among them.
     pub(super) fn of(findings: &[Finding], reported: &BTreeMap<NodeId, Option<BackupProblem>>) -> Self {
         let mut summary = Self::default();
-        for finding in findings.iter().filter(|it| it.cause == Cause::BackupBehind) {
+        let concerns_backup = |it: &&Finding| matches!(it.cause, Cause::BackupBehind | Cause::RolledBack);
+        for finding in findings.iter().filter(concerns_backup) {
             let problem = finding.member.and_then(|member| reported.get(&member)?.as_ref());
             summary.warns |= !matches!(problem, Some(BackupProblem::NotVisible(_)));
             let error = match problem {

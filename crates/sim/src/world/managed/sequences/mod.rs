@@ -11,8 +11,9 @@ mod relatives;
 use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::managed::{Backup, Blocker, Conflict};
+use quorate_node::managed::{Backup, Blocker};
 use quorate_node::recovery::{Slot, SourceId};
+use quorate_node::startup::Conflict;
 use quorate_node::storage::SET_ASIDE;
 use quorate_raft::Status;
 use quorate_wal::Disk;

@@ -1,4 +1,4 @@
-//! The id under which a node runs: that of its settings, or one that a restore has derived from it.
+//! The id under which a library's node runs: that of its settings, or one that a restore has derived from it.
 //!
 //! ```text
 //! the id of a restored cluster     a hash of the id in the settings: 32 bits | the checksum of the backup: 32 bits
@@ -8,51 +8,36 @@
 //! and their settings stay as they were.
 
 use crate::codec::frame::ClusterId;
-use crate::config::{Config, Host, Start};
-use crate::storage;
-use crate::transport::inquiry;
 
 /// The id of a cluster whose settings name none.
-pub(crate) const DEFAULT: ClusterId = ClusterId(1);
+pub const DEFAULT: ClusterId = ClusterId(1);
 
 /// The id of the cluster with this name: its FNV-1a hash.
-pub(crate) fn of_name(name: &str) -> ClusterId {
+#[must_use]
+pub fn of_name(name: &str) -> ClusterId {
     let add = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
     ClusterId(name.bytes().fold(0xcbf2_9ce4_8422_2325, add))
 }
 
 /// The id of a cluster with the id `configured` in its settings, after a restore from the backup with this checksum.
-pub(crate) fn restored(configured: ClusterId, checksum: u32) -> ClusterId {
+#[must_use]
+pub fn restored(configured: ClusterId, checksum: u32) -> ClusterId {
     ClusterId(family(configured) << 32 | u64::from(checksum))
 }
 
 /// True if a cluster with the id `configured` in its settings can have the id `found`.
-pub(crate) fn belongs_to(found: ClusterId, configured: ClusterId) -> bool {
+#[must_use]
+pub fn belongs_to(found: ClusterId, configured: ClusterId) -> bool {
     found == configured || found.0 >> 32 == family(configured)
 }
 
-/// The id under which a node with a data directory starts. A node that joins for the first time asks the members.
-pub(crate) fn at_start(config: &Config) -> ClusterId {
-    if config.host == Host::Server {
-        return config.cluster;
+/// Returns `found` if it [belongs to](belongs_to) the configured cluster, and otherwise the configured ID.
+pub(super) fn adopt(found: ClusterId, configured: ClusterId) -> ClusterId {
+    if belongs_to(found, configured) {
+        found
+    } else {
+        configured
     }
-    let found = match storage::owner(&config.data_dir) {
-        Ok(Some(owner)) => Some(owner.cluster),
-        Ok(None) if config.start == Start::Join => inquiry::cluster_of_peers(config),
-        Ok(None) if config.cluster == DEFAULT && config.peers.len() > 1 => {
-            tracing::info!(
-                "bootstrapping with the default cluster ID 1; set a unique `Config::cluster_name` on new \
-                 clusters so that a misconfigured peer address cannot connect members of different \
-                 clusters"
-            );
-            None
-        }
-        // The start itself reports what is wrong with the directory.
-        Ok(None) | Err(_) => None,
-    };
-    found
-        .filter(|found| belongs_to(*found, config.cluster))
-        .unwrap_or(config.cluster)
 }
 
 /// Never 0, so that no small id is taken for that of a restored cluster.
