@@ -141,6 +141,37 @@ def test_restored_member_does_not_serve_next_to_the_original(
     deployment.verify()
 
 
+def restore_only_first_member(deployment: Deployment) -> list[Node]:
+    """Deletes all data of an unmanaged cluster, restores one member, and moves on to a new backup location."""
+    nodes = deployment.bootstrap(managed=False, backup=True)
+    for node in nodes:
+        node.destroy()
+    old_backup = deployment.backup_directory.rename(deployment.folder / "old-backup")
+    deployment.backup_directory.mkdir()
+    deployment.run("backup", "restore", old_backup, "--key-file", deployment.backup_key, *nodes[0].restore_flags())
+    return nodes
+
+
+def test_empty_members_do_not_bootstrap_next_to_a_restored_one(deployment: Deployment) -> None:
+    a, *others = restore_only_first_member(deployment)
+    deployment.start(a)
+    deployment.wait("the restored member", lambda: "opened data directory" in a.log())
+    for node in others:
+        deployment.start(node)
+        wait_for_failed_start(node, "runs a cluster that was restored from a backup")
+
+
+def test_restored_data_is_not_discarded_for_an_empty_cluster(deployment: Deployment) -> None:
+    a, b, c = restore_only_first_member(deployment)
+    for node in (b, c):
+        deployment.start(node)
+    deployment.wait("the empty cluster", lambda: "became follower of leader" in b.log() + c.log())
+    deployment.start(a)
+    wait_for_failed_start(a, "would cause split brain")
+
+    assert "--keep a" in deployment.recover(a, "--yes", code=4).text
+
+
 def restore_without_volumes(deployment: Deployment) -> int:
     """Restarts all members before their volumes are mounted. Returns a revision of the restored cluster."""
     deployment.kill_all()
