@@ -55,7 +55,10 @@ pub(crate) async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, request
     stream.flush().await?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await?;
-    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    // A member that is stopping closes the connection without a response.
+    let (head, body) = response
+        .split_once("\r\n\r\n")
+        .ok_or(io::ErrorKind::UnexpectedEof)?;
     Ok(Page {
         status: head.split(' ').nth(1).unwrap().parse().unwrap(),
         head: head.to_owned(),
