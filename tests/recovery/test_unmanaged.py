@@ -78,8 +78,11 @@ def test_total_loss(deployment: Deployment) -> None:
         assert not (node.data / "IDENTITY").exists()
 
     deployment.expect_new_cluster()
-    deployment.recover(b, "--yes")
-    deployment.start_all()
+    assert "start it once the recovered cluster is running" in deployment.recover(b, "--yes").text
+    deployment.start(b)
+    deployment.wait("the recovered cluster", b.is_ready)
+    for node in (a, c):
+        deployment.start(node)
     restart_and_verify(deployment)
 
 
