@@ -24,6 +24,8 @@ def test_point_in_time_recovery_includes_members_of_the_previous_release(secure:
     wait_until_healthy(secure, a)
     leaked = secure.issue("app", "--prefix", "app/")
     revision = secure.write(a)
+    # Revisions before the first full backup cannot be restored.
+    secure.wait_for_backup(revision)
     secure.call(a, "kv/put", put_request("mistake"))
     run_command([str(previous), "credentials", "revoke", "app", "--cluster-file", str(secure.file)], secure.variables())
     secure.wait_for_backup(secure.write(b))
