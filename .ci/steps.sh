@@ -235,6 +235,12 @@ step_recovery() { needs openssl && build_release && script recovery; }
 # `quorate status` and `quorate recover` resolve the most common incidents, with TLS and authentication.
 step_recover() { needs openssl && build_release && scenarios "quorate recover" 900 tests/recovery -m quick -n 6; }
 
+# An application's ready-made commands resolve quorum loss and the loss of all data.
+step_application() {
+    cargo build --quiet --example tally &&
+        scenarios "an application's commands" 900 tests/application -n 4 --application="$target/debug/examples/tally"
+}
+
 # All incidents that `quorate status` and `quorate recover` resolve, also next to release 0.2.1.
 step_recover_all() {
     needs openssl etcdctl:etcd-client etcd:etcd-server && step_build_releases && build_release || return

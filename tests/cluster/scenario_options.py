@@ -27,6 +27,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     add("--long", action="store_true", help="apply more load and enforce time limits; needs an idle machine")
     add("--restores", type=positive, metavar="N", help="restores per history (default: 6, or 250 with --long)")
 
+    add = parser.getgroup("application", "application scenarios").addoption
+    add("--application", metavar="PATH", help="binary of the example tally (default: target/debug/examples/tally)")
+
     add = parser.getgroup("migration", "migration scenarios").addoption
     add("--etcd", default="etcd", metavar="PATH", help="etcd binary, next to its etcdctl (default: from PATH)")
     add("--newer-etcd", metavar="PATH", help="etcd 3.5 binary, for the scenarios that upgrade etcd 3.4")

@@ -19,8 +19,9 @@ use clap::Args;
 use quorate::config::Plaintext;
 use quorate::managed::Managed;
 use quorate::recovery::{self, Peer};
-use quorate_ctl::cluster_file::ClusterFile;
+use quorate_ctl::cluster_file::{ClusterFile, is_loopback_host};
 use quorate_ctl::output::shell_word;
+use quorate_operations::Invocation;
 use quorate_server::{ClusterState, ManagedServer, ServerConfig, StartOptions, Url};
 use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;
@@ -161,18 +162,19 @@ impl Flags {
         }))
     }
 
-    /// Returns the `quorate recover` command for the same member, with `flags`.
-    pub(crate) fn recover_command(&self, flags: &str) -> String {
-        let mut command = "quorate recover".to_owned();
+    /// Returns how messages spell the commands for the same member.
+    pub(crate) fn invocation(&self) -> Invocation {
+        let mut invocation = Invocation::default();
         for (name, path) in [
             ("--data-dir", &self.data_dir),
             ("--config-file", &self.config_file),
         ] {
             if let Some(path) = path {
-                command += &format!(" {name} {}", shell_word(&path.to_string_lossy()));
+                let value = shell_word(&path.to_string_lossy());
+                invocation.member_flags.push(format!("{name} {value}"));
             }
         }
-        format!("{command} {flags}").trim_end().to_owned()
+        invocation
     }
 
     /// Returns the settings in `--config-file` or in this process's environment.
@@ -204,6 +206,7 @@ impl LocalMember {
             .client_pair
             .clone_from(&self.options.peer_client_pair);
         client.listen = config.listen_peer_urls.first().map(Url::authority);
+        client.backup.clone_from(&self.options.backup);
         client.loopback = self.loopback_listener().map(Url::authority);
         if self.options.allow_plaintext {
             client.plaintext_peers = Plaintext::Allowed;
@@ -214,7 +217,7 @@ impl LocalMember {
     /// Returns `None` for a stopped member, because another process may be using that address.
     fn loopback_listener(&self) -> Option<&Url> {
         let mut additional = self.config.listen_peer_urls.iter().skip(1);
-        let loopback = additional.find(|url| start::is_loopback_host(url.host()))?;
+        let loopback = additional.find(|url| is_loopback_host(url.host()))?;
         quorate::storage::is_locked(&self.config.data_dir).then_some(loopback)
     }
 

@@ -23,7 +23,6 @@ mod logging;
 mod man;
 mod member;
 mod migrate;
-mod privileges;
 mod process;
 mod program;
 mod recover;
@@ -45,6 +44,8 @@ use crate::args::Command;
 use anyhow::Context;
 use quorate_ctl::output::StdoutClosed;
 use quorate_ctl::{completion, output, usage_error};
+use quorate_operations::privileges;
+use quorate_operations::terminal::describe;
 use std::ffi::OsString;
 use std::future::Future;
 use std::process::ExitCode;
@@ -113,37 +114,9 @@ fn help(words: &[OsString]) -> anyhow::Result<()> {
     output::print(&text)
 }
 
-/// The texts of an error and its causes, without those that are part of the text before them.
-fn describe(error: &anyhow::Error) -> String {
-    error.chain().fold(String::new(), |text, cause| {
-        let cause = cause.to_string();
-        match text.as_str() {
-            "" => cause,
-            said if said.contains(&cause) => text,
-            said => format!("{said}: {cause}"),
-        }
-    })
-}
-
 fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime
         .context("cannot start the asynchronous runtime")?
         .block_on(work)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use anyhow::anyhow;
-
-    #[test]
-    fn a_cause_is_said_once() {
-        let error = anyhow!("in use")
-            .context("cannot listen: in use; stop it")
-            .context("cannot start a");
-        assert_eq!(describe(&error), "cannot start a: cannot listen: in use; stop it");
-        let error = anyhow!("refused").context("cannot reach a");
-        assert_eq!(describe(&error), "cannot reach a: refused");
-    }
 }

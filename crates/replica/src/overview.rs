@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorate_raft::{MemberKind, NodeId};
+use quorate_raft::{MemberKind, NodeId, Status};
 use serde::{Deserialize, Serialize};
 
 use crate::health::State;
@@ -60,21 +60,18 @@ impl<M: Machine> Replica<M> {
             let info = status.configuration.info(node);
             let health = verdict.members.get(&node);
             let MemberContext { name, addresses } = MemberContext::of(&info);
-            let role = match info.kind {
-                _ if status.leader == Some(node) => "leader",
-                _ if is_standby(&status.configuration, node) => "standby",
-                _ if !status.configuration.is_voter(node) => "learner",
-                MemberKind::Full => "follower",
-                MemberKind::Witness => "witness",
-            };
             MemberOverview {
                 id: node.0,
                 name,
                 addresses,
-                role: role.to_owned(),
+                role: role(&status, node).to_owned(),
                 health: health.map_or(State::Unknown, |it| it.state).name().to_owned(),
                 applied: health.filter(|it| it.has_report).map(|it| it.applied_index.0),
             }
+        };
+        let label = |node: NodeId| match MemberContext::of(&status.configuration.info(node)).name {
+            name if name.is_empty() => node.to_string(),
+            name => format!("member {name:?}"),
         };
         Overview {
             cluster: self.shared.cluster_alias.unwrap_or(self.shared.cluster).0,
@@ -83,8 +80,24 @@ impl<M: Machine> Replica<M> {
             version: self.version(),
             serves: verdict.serves(),
             members: status.configuration.members().into_iter().map(member).collect(),
-            findings: verdict.findings.iter().map(ToString::to_string).collect(),
+            findings: verdict
+                .findings
+                .iter()
+                .map(|finding| finding.describe(label))
+                .collect(),
         }
+    }
+}
+
+/// Returns the name of a member's role.
+pub(crate) fn role(status: &Status, node: NodeId) -> &'static str {
+    let members = &status.configuration;
+    match members.kind(node) {
+        _ if status.leader == Some(node) => "leader",
+        _ if is_standby(members, node) => "standby",
+        _ if !members.is_voter(node) => "learner",
+        MemberKind::Full => "follower",
+        MemberKind::Witness => "witness",
     }
 }
 

@@ -55,7 +55,7 @@ mod translate;
 mod url;
 mod usage;
 #[doc(hidden)]
-pub mod view;
+pub use quorate::health::view;
 
 #[doc(hidden)]
 pub use auth::current_access;

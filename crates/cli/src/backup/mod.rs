@@ -2,24 +2,17 @@
 //! the backup.
 
 mod restore;
-mod show;
 
-use crate::snapshot::{Output, interruptible, progress};
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow};
 use clap::{Args, Subcommand};
-use quorate_ctl::moment::with_days;
-use quorate_ctl::{BackupQuery, UndoTarget, output};
+use quorate_ctl::{BackupQuery, UndoTarget};
 use quorate_etcd_api::mvccpb::KeyValue;
-use quorate_server::archive::{
-    Archive, ArchiveConfig, ArchiveError, Damage, Goal, Moment, Progress, Scratch, Survey, rfc3339,
-};
+use quorate_operations::backup;
+use quorate_operations::terminal::{Output, interruptible, show_warnings, watch};
+use quorate_server::archive::{ArchiveConfig, ArchiveError, Goal, Moment, Scratch};
 use quorate_server::{Archived, RestoreError};
 use std::hash::{BuildHasher, RandomState};
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
-use tracing_subscriber::{filter::Targets, prelude::*};
 
 /// The arguments of `quorate backup`.
 #[derive(Args)]
@@ -49,10 +42,8 @@ enum Action {
     Verify {
         #[command(flatten)]
         source: Source,
-        /// Fail if the backup was last confirmed up to date more than this duration ago. An idle cluster confirms
-        /// its backup every 40s
-        #[arg(long, value_name = "DURATION", value_parser = |text: &str| with_days(text).ok_or("must be a duration such as 5m or 1d"))]
-        max_age: Option<Duration>,
+        #[command(flatten)]
+        limits: backup::Limits,
     },
     /// Restore a continuous backup to any retained revision or time (point-in-time recovery). Creates either a
     /// member data directory for a new cluster or a snapshot file in etcd's format
@@ -92,41 +83,8 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
 
 async fn run_action(action: Action) -> anyhow::Result<()> {
     match action {
-        Action::List(source) => source.show(Archive::list).await.map(drop),
-        Action::Verify { source, max_age } => {
-            let survey = source
-                .show(|archive| archive.verify(&mut watch(&AtomicBool::new(false))))
-                .await?;
-            ensure!(
-                survey.damage.is_empty() || !survey.damage.iter().all(Damage::is_key_mismatch),
-                "part of the backup is encrypted with a different key, so only the revisions listed above \
-                 were verified; add that key to the key file. Alternatively, if you no longer need that \
-                 part, delete its lineage (backup timeline) directory from the backup location"
-            );
-            ensure!(
-                survey.damage.is_empty() && survey.losses.is_empty(),
-                "the backup is corrupt, and only the revisions listed above can be restored; if they do not \
-                 include the cluster's latest revision, repair the backup (see \
-                 `quorate docs backups repairing-a-backup`)"
-            );
-            let until = survey.spans.last().ok_or(ArchiveError::Empty)?.until;
-            ensure!(
-                survey.open.len() < 2,
-                "multiple clusters are writing to this backup location, so a restore requires --lineage; \
-                 stop the clusters that should not use this location and delete their backup lineage \
-                 (timeline) directories"
-            );
-            ensure!(
-                max_age.is_none_or(|most| until.elapsed().unwrap_or_default() <= most),
-                "the backup is older than --max-age (last confirmed up to date at {}); check that the \
-                 cluster is running and healthy",
-                rfc3339(until)
-            );
-            if source.output == Output::Text {
-                output::print("Verification succeeded: no corruption was found.\n")?;
-            }
-            Ok(())
-        }
+        Action::List(source) => backup::list(&source.archive()?, source.output).await,
+        Action::Verify { source, limits } => backup::verify(&source.archive()?, &limits, source.output).await,
         Action::Restore(options) => restore::run(*options).await,
     }
 }
@@ -181,50 +139,8 @@ fn temporary_scratch() -> anyhow::Result<Scratch> {
         .context("cannot create a temporary directory; set TMPDIR to a writable directory")
 }
 
-/// Shows the requests that are repeated, and that a restored state is not the last one that was written.
-pub(crate) fn show_warnings() {
-    let lines = tracing_subscriber::fmt()
-        .with_writer(std::io::stderr)
-        .with_ansi(false);
-    let own = Targets::new().with_target("quorate", tracing::Level::WARN);
-    // This fails if the process has a log already.
-    let _ = lines.with_target(false).finish().with(own).try_init();
-}
-
 impl Source {
     fn archive(&self) -> Result<ArchiveConfig, ArchiveError> {
         archive(&self.url, self.key_file.as_deref())
     }
-
-    async fn show(&self, survey: fn(&Archive) -> Result<Survey, ArchiveError>) -> anyhow::Result<Survey> {
-        let archive = self.archive()?.open()?;
-        let surveying = tokio::task::spawn_blocking(move || survey(&archive));
-        let survey = surveying
-            .await
-            .context("the backup scan terminated unexpectedly")??;
-        output::print(&show::survey(&survey, self.output))?;
-        Ok(survey)
-    }
 }
-
-/// Shows the progress as a bar on a terminal, and elsewhere as a line now and then.
-pub(crate) fn watch(stop: &AtomicBool) -> impl FnMut(Progress) -> ControlFlow<()> {
-    let (bar, mut said) = (
-        progress(0).with_finish(indicatif::ProgressFinish::AndClear),
-        Instant::now(),
-    );
-    move |Progress { done, total, .. }| {
-        bar.set_length(total);
-        bar.set_position(done);
-        if bar.is_hidden() && said.elapsed() >= SAY_EVERY {
-            said = Instant::now();
-            output::print_error(&show::progress(done, total));
-        }
-        match stop.load(Ordering::Relaxed) {
-            true => ControlFlow::Break(()),
-            false => ControlFlow::Continue(()),
-        }
-    }
-}
-
-const SAY_EVERY: Duration = Duration::from_secs(10);

@@ -1,11 +1,12 @@
 //! `quorate backup restore`: a data directory, or a file in etcd's format, from a continuous backup.
 
-use super::{Source, watch};
-use crate::snapshot::{NewMember, Output, Pipe, TemporaryFile, interruptible, shown, verified};
+use super::Source;
+use crate::snapshot::{NewMember, Pipe, TemporaryFile, shown, verified};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use quorate_ctl::moment::Moment as Time;
 use quorate_ctl::output;
+use quorate_operations::terminal::{Output, interruptible, watch};
 use quorate_server::archive::{ArchiveConfig, Goal, Moment, Scratch, rfc3339};
 use quorate_server::{AccessRule, ArchiveRestore, Archived, Bump, Origin};
 use serde_json::{Value, json};

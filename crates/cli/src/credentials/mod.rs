@@ -6,13 +6,13 @@ mod permissions;
 pub(crate) mod records;
 pub(crate) mod survey;
 
-use crate::snapshot::Output;
 use access::{AdminFlags, Session};
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets};
 use quorate_ctl::credentials::{FILE_NAME, VARIABLE, format_expiry, unix_now};
 use quorate_ctl::output;
+use quorate_operations::terminal::Output;
 use records::State;
 use serde_json::json;
 use std::path::Path;

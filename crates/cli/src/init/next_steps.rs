@@ -2,9 +2,9 @@
 
 use super::{ADMIN_DIRECTORY, ADMIN_VALID_DAYS};
 use crate::credentials::export_command;
-use crate::start::is_loopback_host;
-use quorate_ctl::cluster_file::{ClusterFile, FILE_NAME, ListedMember};
+use quorate_ctl::cluster_file::{ClusterFile, FILE_NAME, ListedMember, is_loopback_host};
 use quorate_ctl::output::shell_word;
+use quorate_operations::cluster_file::creation::backup_note;
 use std::path::Path;
 
 pub(super) fn text(file: &ClusterFile, directory: &Path) -> String {
@@ -93,18 +93,4 @@ fn start_step(members: &[ListedMember], path: &str) -> String {
      sudo quorate install {FILE_NAME}           # as a service, with the Debian package
      quorate start --cluster-file {FILE_NAME}   # or directly"
     )
-}
-
-fn backup_note(url: Option<&str>) -> String {
-    match url {
-        None => "No backup is configured. To add one, set backup-url in the cluster file.".to_owned(),
-        Some(url) if url.contains("://") => format!(
-            "The encrypted backup is written to {url}.\n\
-             Each member needs credentials for that location; see `quorate docs backups`."
-        ),
-        Some(path) => format!(
-            "The encrypted backup is written to {path}.\n\
-             That directory must exist, be shared by all machines, and be writable by the members."
-        ),
-    }
 }

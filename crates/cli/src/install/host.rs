@@ -6,11 +6,11 @@
 use super::CLUSTER_FILE;
 use super::plan::Plan;
 use crate::local_member::service::{self, ServiceEnvironment};
-use crate::start;
 use anyhow::{Context, bail, ensure};
 use quorate::PeerDialer;
 use quorate::config::Plaintext;
 use quorate_ctl::cluster_file::ClusterFile;
+use quorate_operations::cluster_file::marker::Markers;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, fchown};
@@ -87,8 +87,7 @@ pub(super) fn read_source(path: &Path) -> anyhow::Result<Vec<u8>> {
 
 /// Checks a plan against the member's marker, the file system and the peers.
 pub(super) fn check(plan: &Plan) -> anyhow::Result<()> {
-    start::Markers::new(Path::new(CLUSTER_FILE), &plan.name, &plan.member.config.data_dir)
-        .check(&plan.file)?;
+    Markers::new(Path::new(CLUSTER_FILE), &plan.name, &plan.member.config.data_dir).check(&plan.file)?;
     let group = service_group()?;
     if let Ok(directory) = fs::metadata(DIRECTORY) {
         ensure!(

@@ -1,9 +1,11 @@
 //! Reaches a member that keeps running while its cluster file is invalid.
 
 use super::LocalMember;
+use crate::args;
 use crate::settings_file::Settings;
-use crate::{args, start};
+use quorate_operations::cluster_file::marker::Markers;
 use quorate_server::TlsProtocol;
+use quorate_server::{Scheme, Url};
 use std::ffi::OsString;
 use std::fmt;
 use std::path::PathBuf;
@@ -27,9 +29,10 @@ impl InvalidClusterFile {
         let mut member = LocalMember::new(options, self.data_dir.clone()).ok()?;
 
         let config = &mut member.config;
-        let peer_url = start::Markers::new(file, &config.name, &self.data_dir)
-            .peer_url()
+        let peer = Markers::new(file, &config.name, &self.data_dir)
+            .peer_address()
             .ok()??;
+        let peer_url = Url::new(&peer.host, peer.port).with_scheme(Scheme::Https);
         config.listen_peer_urls = vec![peer_url.clone()];
         config.initial_advertise_peer_urls = vec![peer_url];
         config.use_cluster_secret(file, TlsProtocol::default());

@@ -17,7 +17,7 @@ use quorate_ctl::{ClusterFlags, output};
 use quorate_server::Url;
 use std::path::PathBuf;
 
-use crate::snapshot::Output;
+use quorate_operations::terminal::Output;
 
 /// The arguments of `quorate member`.
 #[derive(Args)]

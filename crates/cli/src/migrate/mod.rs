@@ -15,12 +15,12 @@ mod request;
 mod session;
 mod switch;
 
-use crate::snapshot::Output;
 use anyhow::{anyhow, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use quorate_ctl::{ClusterFlags, output};
 use quorate_migration::Side;
+use quorate_operations::terminal::Output;
 use quorate_replicator::preflight::{Request, name_clusters};
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;

@@ -13,13 +13,14 @@ mod show;
 
 pub(crate) use downloads::Downloads;
 pub(crate) use pipe::Pipe;
-pub(crate) use restore::{NewMember, Options as RestoreOptions, interruptible, run as restore, shown};
-pub(crate) use save::{TemporaryFile, download, progress};
+pub(crate) use restore::{NewMember, Options as RestoreOptions, run as restore, shown};
+pub(crate) use save::{TemporaryFile, download};
 pub(crate) use show::verified;
 
 use anyhow::Context;
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use quorate_ctl::{StatusOutput, output};
+use quorate_operations::terminal::Output;
 use quorate_server::{Backup, HashCheck};
 use std::path::PathBuf;
 
@@ -81,15 +82,6 @@ its version as 0.1.0; to distinguish the two releases, check for the
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
     },
-}
-
-/// The format of the result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Output {
-    /// Human-readable text
-    Text,
-    /// A single JSON object
-    Json,
 }
 
 /// Takes, sums up or restores a backup.

@@ -6,13 +6,13 @@ use crate::start;
 use anyhow::Context;
 use clap::Args;
 use quorate_ctl::list::{List, list};
-use quorate_ctl::{interrupt, output};
+use quorate_ctl::output;
 use quorate_kv::AccessList;
+use quorate_operations::terminal::interruptible;
 use quorate_server::{AccessRule, HashCheck, InitialCluster, Restore, Restored, ServerConfig, Url};
 use quorate_tls::CertificateRecord;
 use serde_json::json;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -153,37 +153,6 @@ fn warn_about_certificates(restored: &AccessList) {
              keep a cluster's current credentials, use `quorate recover --keep FILE` instead"
         ));
     }
-}
-
-/// Runs a restore, which gives up once its flag is set. A signal ends the process only after what was written has been
-/// removed.
-pub(crate) async fn interruptible<T: Send + 'static>(
-    restore: impl FnOnce(&AtomicBool) -> anyhow::Result<T> + Send + 'static,
-) -> anyhow::Result<T> {
-    static STOP: AtomicBool = AtomicBool::new(false);
-    let caught = interrupt::catch();
-    let mut writing = tokio::task::spawn_blocking(move || restore(&STOP));
-    let code = tokio::select! {
-        written = &mut writing => return written.context("the restore terminated unexpectedly")?,
-        code = caught => code,
-    };
-    STOP.store(true, Ordering::Relaxed);
-    tokio::spawn(async {
-        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-        output::print_error(
-            "canceling the restore after the current step; press Ctrl-C again to exit immediately",
-        );
-    });
-    tokio::select! {
-        // It may have been too late to stop it.
-        written = writing => if let Ok(Ok(restored)) = written {
-            return Ok(restored);
-        },
-        // A second signal does not wait for a disk that hangs.
-        _ = interrupt::catch() => {}
-    }
-    output::print_with_timeout(|| output::print_error("interrupted: nothing was restored"));
-    std::process::exit(code)
 }
 
 impl Options {

@@ -10,13 +10,13 @@ use super::{Output, Pipe, offline, show};
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Arg, Args};
 use futures::StreamExt;
-use indicatif::{ProgressBar, ProgressStyle};
 use quorate_ctl::endpoint::{Target, reason, staggered};
 use quorate_ctl::interrupt::RemovalOnSignal;
 use quorate_ctl::{ClusterFlags, login, output};
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_etcd_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use quorate_operations::terminal::progress;
 use quorate_server::{Backup, BackupStatus, HashCheck};
 use serde_json::json;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -159,14 +159,6 @@ async fn receive(
         }
         None => bail!("received no snapshot data from {address}; retry, or use another endpoint"),
     }
-}
-
-/// A progress bar, which is shown on a terminal only.
-pub(crate) fn progress(total: u64) -> ProgressBar {
-    let bar = ProgressBar::new(total);
-    let style =
-        ProgressStyle::with_template("{bar:40} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left");
-    bar.with_style(style.expect("the template is a constant that parses"))
 }
 
 fn shown(options: &Options, status: &BackupStatus, address: &str) -> String {

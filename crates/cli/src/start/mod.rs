@@ -25,8 +25,7 @@ mod unserved;
 mod values;
 
 pub(crate) use cluster_file::{
-    DEFAULT_RETENTION, Markers, awaits_bootstrap, check_contents, is_loopback_host, local_name,
-    with_local_routes,
+    DEFAULT_RETENTION, awaits_bootstrap, check_contents, local_name, with_local_routes,
 };
 
 use crate::logging;
@@ -36,8 +35,8 @@ use crate::system;
 use crate::systemd::SystemdNotifier;
 use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, Args, ValueEnum};
-use cluster_file::Phase;
 use etcd_flags::unserved;
+use quorate_operations::cluster_file::member_file::Phase;
 use quorate_server::{
     AuthConfig, BcryptCost, ClientTls, Clients, ClusterState, InitialCluster, LearnerPromotion, MemberTls,
     Scheme, Server, ServerConfig, ServerProcess, StartError, StartOptions, Url,
@@ -369,9 +368,9 @@ impl Options {
     /// Checks the settings and the files that they name. Changes nothing, so a running member can repeat it.
     fn check(self) -> anyhow::Result<Checked> {
         let applied = self.applied.clone();
-        if let Some(applied) = &applied {
-            let validated = applied.validate(&applied.file);
-            validated.with_context(|| format!("cannot use cluster file {}", applied.path.display()))?;
+        if let Some(cluster_file::Applied { member, .. }) = &applied {
+            let validated = member.validate(&member.file);
+            validated.with_context(|| format!("cannot use cluster file {}", member.path.display()))?;
         }
         let options = self.start_options()?;
         let config = self.into_config()?;
@@ -438,7 +437,7 @@ impl Options {
         let listen_client_urls = self.listen_client_urls()?;
         let (member, cluster) = (self.member, self.cluster);
         let peer_urls = match self.applied {
-            Some(applied) => vec![applied.peer_url],
+            Some(applied) => vec![applied.peer_url()],
             None => cluster.peer_urls(&member.listen_peer_urls)?,
         };
         let client_urls = advertised(

@@ -3,7 +3,6 @@
 //! It has no rules of its own: it repeats the steps of `quorate start` that come before a port or the data is opened.
 
 use super::Options;
-use super::cluster_file::member_list;
 use crate::logging;
 use anyhow::Context;
 use quorate_server::{Server, ServerConfig, ServerProcess, Url};
@@ -113,7 +112,9 @@ fn rehearse(files: &Files, running: &ServerConfig) -> anyhow::Result<()> {
     }
     check_new_addresses(&checked.config, running)?;
     let process = match &checked.applied {
-        Some(applied) => ServerProcess::with_members(checked.config, checked.options, member_list(applied)?),
+        Some(applied) => {
+            ServerProcess::with_members(checked.config, checked.options, applied.member.member_list()?)
+        }
         None => ServerProcess::new(checked.config, checked.options, members_file)?,
     };
     Ok(process.check()?)

@@ -1,70 +1,24 @@
-//! Asks the members what they know, through the peer port or the client port.
+//! Finds the cluster that the operator means, and asks its members through the peer port or the client port.
 
 use super::Options;
-use super::deadline::{Deadline, SLOW_DISK, wait_for_disk};
-use super::view::View;
-use crate::local_member::{self, InvalidClusterFile, LocalMember, UnknownSettings};
+use crate::local_member::{InvalidClusterFile, LocalMember, UnknownSettings};
 use crate::privileges::write_as_operator;
 use crate::selection::{self, OtherCluster};
-use anyhow::{Context, anyhow, bail, ensure};
-use bytes::Bytes;
-use futures::future::join_all;
-use quorate::archive::ArchiveConfig;
-use quorate::recovery::{self, Activity, MemberReport, Source, Survey};
+use crate::start::awaits_bootstrap;
+use anyhow::{Context, bail, ensure};
+use quorate::health::view::View;
+use quorate::recovery::{self, Activity, MemberReport, Survey};
 use quorate_ctl::ClusterFlags;
 use quorate_ctl::diagnosis::{self, Answer};
+use quorate_operations::status::{Deadline, Evidence, Local, examine, unparsable};
 use quorate_wal::{Disk, OsDisk};
 use serde::Deserialize;
-use std::collections::BTreeSet;
 use std::path::Path;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, timeout_at};
-
-/// Everything that was learned about the cluster.
-#[derive(Default)]
-pub(super) struct Evidence {
-    /// The member or the endpoints through which the cluster was examined.
-    pub(super) examined_from: String,
-    /// The flag or variable that has selected the cluster, or `default`.
-    pub(super) selected_by: &'static str,
-    /// The views of the members that run a node, the best informed one first.
-    pub(super) views: Vec<View>,
-    /// The reports of all processes and of a stopped local member. Empty if the client port was used.
-    pub(super) survey: Survey,
-    /// The member on whose behalf the peers were asked.
-    pub(super) local: Option<LocalMember>,
-    /// The flags that have selected it.
-    pub(super) local_flags: local_member::Flags,
-    /// Set if the cluster has no leader, and its continuous backup could not be examined.
-    pub(super) backup_failure: Option<BackupFailure>,
-    /// What could not be examined, and why.
-    pub(super) notes: Vec<String>,
-}
-
-#[derive(Clone, Copy)]
-pub(super) enum BackupFailure {
-    Error,
-    Timeout,
-}
-
-impl Evidence {
-    /// Fails if the views come from several clusters, in which case one's health says nothing about the others.
-    pub(super) fn check_one_cluster(&self) -> anyhow::Result<()> {
-        let clusters = BTreeSet::from_iter(self.views.iter().filter_map(|view| view.cluster_id.as_deref()));
-        ensure!(
-            clusters.len() <= 1,
-            "the members that were reached from {} belong to different clusters ({}); pass the endpoints of one \
-             cluster with --endpoints",
-            self.examined_from,
-            Vec::from_iter(clusters).join(", ")
-        );
-        Ok(())
-    }
-}
+use tokio::time::Instant;
 
 pub(super) async fn collect(options: &Options) -> anyhow::Result<Evidence> {
     let deadline = &mut Deadline::start();
@@ -80,14 +34,7 @@ pub(super) async fn collect(options: &Options) -> anyhow::Result<Evidence> {
         Ok(None) => through_client_port(options, deadline).await?,
         Err(error) => without_settings(error, options, deadline).await?,
     };
-    evidence.local_flags = options.local.clone();
-    evidence.views.sort_by_key(|view| {
-        (
-            !view.accepts_writes(),
-            !view.is_of_leader(),
-            view.replication.is_empty(),
-        )
-    });
+    evidence.invocation = options.local.invocation();
     Ok(evidence)
 }
 
@@ -196,155 +143,30 @@ async fn through_serving_member(
     Some(evidence)
 }
 
-async fn through_peer_port(local: LocalMember, deadline: &mut Deadline) -> anyhow::Result<Evidence> {
-    let client = deadline.read_disk({
-        let local = local.clone();
-        move || Ok(local.recovery_client())
-    });
-    let client = client.await?;
-    let (survey, views) = survey_and_query(&client, deadline).await?;
-    let deadline = deadline.instant();
-
-    let mut evidence = Evidence {
-        examined_from: local.to_string(),
-        views,
-        ..Evidence::default()
-    };
-    match survey {
-        Ok(survey) => evidence.survey = survey,
-        Err(error) if evidence.views.is_empty() => return Err(error),
-        Err(error) => evidence
-            .notes
-            .push(format!("The members' data was not compared: {error:#}")),
-    }
-
-    // The settings of an unmanaged member do not list the members that were added later.
-    let survey = &evidence.survey;
-    let reached = survey
-        .reports
-        .keys()
-        .filter_map(|name| Some(&survey.peers.get(name)?.address));
-    let discovered = reached.filter(|address| client.peers.values().all(|peer| peer.address != **address));
-    evidence.views.extend(query(&client, discovered, deadline).await?);
-
-    let is_serving = |report: &MemberReport| report.activity == Activity::Serving;
-    let has_leader =
-        survey.reports.values().any(is_serving) || evidence.views.iter().any(View::accepts_writes);
-    if !has_leader {
-        examine_outage(&mut evidence, &local, deadline).await;
-    } else if let Some(backup) = local.options.backup.clone() {
-        // The leader reports a backup that is inaccessible, so a failure needs no note.
-        if let Ok(Some(survey)) = find_rollback(&client, survey.clone(), backup, deadline).await {
-            evidence.survey = survey;
+async fn through_peer_port(member: LocalMember, deadline: &mut Deadline) -> anyhow::Result<Evidence> {
+    let describe = {
+        let member = member.clone();
+        move || {
+            Ok(Local {
+                client: member.recovery_client(),
+                description: member.to_string(),
+                restart_error: member.service_error.clone(),
+                awaits_bootstrap: awaits_bootstrap(&member.config),
+                settings: serde_json::to_value(&member.settings)?,
+            })
         }
-    }
-    evidence.local = Some(local);
-    Ok(evidence)
-}
-
-/// Returns the survey and the views of the listed members.
-///
-/// Unless a member accepts writes, this waits for the survey beyond `deadline`, and then restarts `deadline`.
-async fn survey_and_query(
-    client: &recovery::LocalMember,
-    deadline: &mut Deadline,
-) -> anyhow::Result<(anyhow::Result<Survey>, Vec<View>)> {
-    let listed = || client.peers.values().map(|peer| &peer.address);
-    let mut pending_survey = pin!(async { anyhow::Ok(client.survey().await?) });
-    let (survey, views) = tokio::join!(
-        timeout_at(deadline.instant(), &mut pending_survey),
-        query(client, listed(), deadline.instant())
-    );
-    let views = views?;
-    if survey.is_ok() || views.iter().any(View::accepts_writes) {
-        return Ok((survey.context(SLOW_DISK).flatten(), views));
-    }
-
-    // The advice for an outage depends on the local data.
-    let mut survey = wait_for_disk(pending_survey).await.flatten();
-    // The outage may have ended during the wait, which makes the survey outdated.
-    let views = query(client, listed(), Deadline::start().instant()).await?;
-    if survey.is_ok() && views.iter().any(View::accepts_writes) {
-        survey = Err(anyhow!("it took so long to read that it may be outdated"));
-    }
-    *deadline = Deadline::start();
-    Ok((survey, views))
-}
-
-/// Examines the backup and the client ports concurrently, because either can use up the remaining time.
-async fn examine_outage(evidence: &mut Evidence, local: &LocalMember, deadline: Instant) {
-    let client_ports = local.check_client_ports(&mut evidence.survey, deadline - FALLBACK_TIME);
-    let backup = async {
-        let sources = read_backup(local.options.backup.clone()?, deadline).await;
-        Some((sources, Instant::now()))
     };
-    let ((), backup) = tokio::join!(client_ports, backup);
-    match backup {
-        None => {}
-        Some((Ok(sources), _)) => evidence.survey.external = sources,
-        Some((Err(error), failed_at)) => {
-            let failure = if failed_at < deadline {
-                BackupFailure::Error
-            } else {
-                BackupFailure::Timeout
-            };
-            evidence.backup_failure = Some(failure);
-            evidence
-                .notes
-                .push(format!("The continuous backup could not be examined: {error}"));
-        }
-    }
-}
-
-async fn read_backup(backup: ArchiveConfig, deadline: Instant) -> anyhow::Result<Vec<Source>> {
-    let remaining = deadline.saturating_duration_since(Instant::now());
-    let listing = timeout_at(deadline, spawn_blocking(move || backup.sources(remaining)));
-    let sources = listing.await.context("timed out")?;
-    Ok(sources??)
-}
-
-/// Returns a survey that includes the backup, if that has entries which the serving members have lost.
-async fn find_rollback(
-    client: &recovery::LocalMember,
-    mut earlier: Survey,
-    backup: ArchiveConfig,
-    deadline: Instant,
-) -> anyhow::Result<Option<Survey>> {
-    earlier.external = read_backup(backup, deadline).await?;
-    if earlier.backup_ahead().is_none() {
-        return Ok(None);
-    }
-    // The members may have written those entries since they reported.
-    let mut survey = timeout_at(deadline, client.survey()).await??;
-    survey.external = earlier.external;
-    survey.was_backup_read_first = true;
-    Ok(survey.backup_ahead().is_some().then_some(survey))
-}
-
-/// Returns the views of the members that answer. The survey explains why the others do not.
-async fn query(
-    client: &recovery::LocalMember,
-    addresses: impl Iterator<Item = &String>,
-    deadline: Instant,
-) -> anyhow::Result<Vec<View>> {
-    let views = addresses.map(async |address| {
-        let answer = timeout_at(deadline, client.query(address, "diagnosis", Bytes::new())).await;
-        let view = serde_json::from_slice::<View>(&answer.ok()?.ok()?);
-        Some(view.with_context(|| unparsable(address)))
-    });
-    join_all(views).await.into_iter().flatten().collect()
+    let local = deadline.read_disk(describe).await?;
+    let check_client_ports = async |survey: &mut Survey, until: Instant| {
+        member.check_client_ports(survey, until - FALLBACK_TIME).await
+    };
+    examine(local, deadline, check_client_ports).await
 }
 
 /// Parses the views that were fetched through one endpoint.
 pub(crate) fn views_in(answer: &Answer) -> anyhow::Result<Vec<View>> {
     let views: Result<Vec<View>, _> = answer.views.iter().map(View::deserialize).collect();
     views.with_context(|| unparsable(&answer.endpoint))
-}
-
-fn unparsable(source: &str) -> String {
-    format!(
-        "cannot parse the status report from {source} (check that this command and the members have the same release)"
-    )
 }
 
 async fn through_client_port(options: &Options, deadline: &mut Deadline) -> anyhow::Result<Evidence> {

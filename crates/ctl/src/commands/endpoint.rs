@@ -1,11 +1,11 @@
 //! `endpoint`: the health, the status and the hash of each endpoint.
 
+use crate::Table;
 use crate::args::{self, Keys};
 use crate::connection::{self, Client, Idempotency, Service, maintenance};
 use crate::failure::{Failure, code, is_unavailable};
 use crate::flags::Global;
 use crate::print::json::{self, Object};
-use crate::print::table::Table;
 use crate::print::text::Text;
 use crate::print::{Printer, Report};
 use crate::{duration, output};

@@ -1,10 +1,10 @@
 //! `member`: lists and changes the members.
 
+use crate::Table;
 use crate::args;
 use crate::connection::{Client, Idempotency, cluster};
 use crate::failure::Failure;
 use crate::print::json::{self, Object};
-use crate::print::table::Table;
 use crate::print::text::Text;
 use crate::print::{Done, Printer, Report};
 use crate::{list, output};

@@ -4,15 +4,14 @@
 //! - Only some answers have a table. A command without one refuses `-w table` before it sends anything.
 
 pub(super) mod json;
-pub(super) mod table;
 pub(super) mod text;
 
 use super::failure::{Failure, code};
+use crate::Table;
 use crate::output;
 use clap::ValueEnum;
 use prost::Message;
 use quorate_etcd_api::etcdserverpb::{Member, ResponseHeader};
-use table::Table;
 use text::Text;
 
 /// The formats of `--write-out`.

@@ -47,7 +47,7 @@ use quorate_node::recovery::Source;
 pub(crate) use archiving::Archiving;
 pub(crate) use lookup::Lookup;
 #[doc(hidden)]
-pub use restore::{SKIPS_WRITES, Scratch};
+pub use restore::{SKIPS_WRITES, Scratch, planned_end};
 
 use crate::config::Config;
 

@@ -15,7 +15,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_archive::{Archive, ArchiveError, Goal, Moment, Replayed, Watch, Workspace};
+use quorate_archive::{Archive, ArchiveError, Goal, Moment, Point, Replayed, Watch, Workspace};
 use quorate_node::storage::SET_ASIDE;
 use quorate_wal::{Disk, OsDisk};
 
@@ -45,19 +45,20 @@ impl Config {
         goal: impl Into<Goal>,
         machine: impl Fn() -> M,
     ) -> Result<Backup, BackupError> {
-        self.restore_watched(archive, goal.into(), 0, machine, &mut |_| {
-            ControlFlow::Continue(())
-        })
+        let watch = &mut |_| ControlFlow::Continue(());
+        let (backup, _) = self.restore_watched(archive, goal.into(), 0, machine, watch)?;
+        Ok(backup)
     }
 
-    fn restore_watched<M: Machine>(
+    /// Also returns the point that was restored, if its time is known.
+    pub(crate) fn restore_watched<M: Machine>(
         &self,
         archive: &ArchiveConfig,
         goal: Goal,
         revision_floor: u64,
         machine: impl Fn() -> M,
         watch: &mut Watch<'_>,
-    ) -> Result<Backup, BackupError> {
+    ) -> Result<(Backup, Option<Point>), BackupError> {
         let archive = archive.open()?;
         let staging = self.stage()?;
 
@@ -70,6 +71,7 @@ impl Config {
             watch(progress)
         })?;
 
+        let point = Some(state.point).filter(|point| point.index == state.last().index);
         let succession = Succession {
             inherited: archive.ancestry(state.lineage)?,
             revision_floor,
@@ -80,7 +82,7 @@ impl Config {
         // The scratch directory is inside the staging directory, and would otherwise move into the data directory.
         drop(scratch);
         staging.finish()?;
-        Ok(Backup { bytes, ..backup })
+        Ok((Backup { bytes, ..backup }, point))
     }
 }
 
@@ -132,18 +134,26 @@ impl ArchiveConfig {
             let watch = &mut |_| ControlFlow::Continue(());
             config.restore_watched(self, goal, rebuild.highest_revision, &machine, watch)
         };
-        let planned = rebuild.source.data.revision;
-        match restore(Moment::Latest) {
-            // The survey has seen this break too, so the plan promised nothing beyond it.
-            Err(BackupError::Archive(ArchiveError::Broken { damage, reached }))
-                if planned.is_some_and(|planned| reached.revision >= planned) =>
-            {
-                tracing::warn!("backup object {damage}, so any writes after {reached} are lost");
-                restore(Moment::Revision(reached.revision)).map(drop)
-            }
-            restored => restored.map(drop),
-        }
+        let restored = match restore(Moment::Latest) {
+            Err(BackupError::Archive(error)) => restore(planned_end(&error, rebuild).ok_or(error)?),
+            restored => restored,
+        };
+        restored.map(drop)
     }
+}
+
+/// Returns the last readable state, if `error` is a break in the backup that the plan's survey has seen too. The plan
+/// has then promised nothing beyond it.
+#[must_use]
+pub fn planned_end(error: &ArchiveError, rebuild: &Rebuild) -> Option<Moment> {
+    let ArchiveError::Broken { damage, reached } = error else {
+        return None;
+    };
+    if reached.revision < rebuild.source.data.revision? {
+        return None;
+    }
+    tracing::warn!("backup object {damage}, so any writes after {reached} are lost");
+    Some(Moment::Revision(reached.revision))
 }
 
 /// The working directory of a restore, which is deleted on drop. It is private, because it holds decrypted data.

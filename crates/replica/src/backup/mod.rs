@@ -20,6 +20,7 @@
 
 mod file;
 mod import;
+mod install;
 mod offline;
 mod rehearsal;
 mod restore;
@@ -42,6 +43,7 @@ pub(crate) use restore::Succession;
 pub use restore::verify;
 #[doc(hidden)]
 pub use {
+    install::Restoration,
     quorate_node::replay::Replay,
     restore::copy_records,
     staging::{Staging, refuse_unless_empty},

@@ -11,11 +11,11 @@ use quorate_raft::{EntryId, Index, Term};
 use quorate_segments::{Position, Segments};
 
 use super::file::{Block, Header, ReadError, Reader};
-use super::{Backup, BackupError, Replay, Staging};
+use super::{Backup, BackupError, Replay, Restoration, Staging};
 use crate::config::{ClusterId, Config, Start};
 use crate::error::StartError;
 use crate::machine::Machine;
-use crate::storage::predecessor::{self, Predecessor};
+use crate::storage::predecessor::Predecessor;
 use crate::storage::{self, Beginning, StateChunks, kind};
 use crate::{Setup, cluster_id, threads};
 
@@ -61,7 +61,11 @@ impl Config {
     /// Returns an error if the backup file is corrupt, the data directory is in use, the configuration is
     /// invalid, or a write fails.
     pub fn restore(&self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
-        let path = file.as_ref();
+        self.restore_above(file.as_ref(), 0)
+    }
+
+    /// Like [`Self::restore`], with log indexes that are also far above `revision_floor`.
+    pub(crate) fn restore_above(&self, path: &Path, revision_floor: u64) -> Result<Backup, BackupError> {
         // First, so that no node starts empty if this process is killed while it reads the file.
         let staging = self.stage()?;
         let mut file = File::open(path).map_err(|error| BackupError::file(path, error))?;
@@ -72,6 +76,7 @@ impl Config {
         let last = header.last_position.unwrap_or_default();
         let succession = Succession {
             checksum,
+            revision_floor,
             ..Succession::default()
         };
         self.begin_cluster(&staging, &header, succession, |segments| {
@@ -93,6 +98,11 @@ impl Config {
     /// Begins a restore into this node's data directory.
     pub(crate) fn stage(&self) -> Result<Staging, BackupError> {
         self.refuse_used()?;
+        if self.peers.is_empty() {
+            let problem = "a restore needs the members of the new cluster; list them, or restore a managed cluster \
+                with `recover --keep` of `quorate-operations` or with `Managed::plan_recovery`";
+            return Err(StartError::config("peers", problem).into());
+        }
         self.check()?;
         Staging::begin(&self.data_dir, |path| {
             Ok(storage::examine_contents(path).map_err(StartError::from)?)
@@ -125,7 +135,7 @@ impl Config {
         succession: Succession,
         fill: impl FnOnce(Segments) -> io::Result<StateChunks<'a>>,
     ) -> Result<(), StartError> {
-        let mut config = self.clone().data_dir(staging.path());
+        let mut config = self.clone();
         config.cluster = cluster_id::restored(self.cluster, succession.checksum);
         let ahead = succession.revision_floor.saturating_sub(header.last.index.0);
         let skipped = succession.skipped.max(ahead.div_ceil(crate::tuning::RESTORE_GAP));
@@ -137,16 +147,18 @@ impl Config {
             ),
             segments: header.last_position.map(|_| quorate_segments::Options::default()),
         };
-        let predecessor = succession.predecessor.map(|it| (predecessor::FILE, it.format()));
         let ancestry = Ancestry {
-            first_entry: beginning.id,
             first_revision: beginning.id.index.0,
             ..succession.inherited.of_successor(header.cluster, header.last)
         };
-        let files = predecessor
-            .into_iter()
-            .chain([(ancestry::FILE, ancestry.format())]);
-        config.prepare(header.kind.clone(), files, beginning, fill)
+        let kind = header.kind.as_deref().map(kind::format);
+        let restoration = Restoration {
+            beginning,
+            predecessor: succession.predecessor,
+            ancestry,
+            files: &Vec::from_iter(kind.iter().map(|text| (kind::FILE, text.as_bytes()))),
+        };
+        staging.install(&config, restoration, |segments, _| fill(segments))
     }
 
     /// Returns the file that makes a managed member wait for its peers before it serves an import.

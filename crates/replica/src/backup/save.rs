@@ -55,7 +55,8 @@ impl<M: Machine> Replica<M> {
     }
 
     /// An index up to which the log has every command that was acknowledged before this call.
-    async fn read_index(&self) -> Result<Index, ReadError> {
+    #[doc(hidden)]
+    pub async fn read_index(&self) -> Result<Index, ReadError> {
         let deadline = Instant::now() + self.shared.request_timeout;
         let mut retry = Retry::new(self, deadline);
         loop {

@@ -36,6 +36,8 @@ mod finding_log;
 mod probe;
 mod restart;
 mod space_meter;
+#[doc(hidden)]
+pub mod view;
 mod watched_disk;
 mod watcher;
 

@@ -1,34 +1,27 @@
-//! The [`Launcher`] of an application that embeds the library: starts a managed member's nodes, and builds the data
-//! directory of a new cluster during a recovery.
+//! The [`Launcher`] of an application that embeds the library, and the other calls that need its state machine.
 //!
 //! - IDs and members come from the data directory, or from the [`Assignment`] of a member without data. Those
 //!   in the application's `Config` are ignored, because they would be outdated once a member has been replaced.
 //! - A node bootstraps only if its assignment says so.
 //! - A recovery leaves the old data in place, and draws new IDs so that the old cluster's members cannot connect.
 
-use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 
 use quorate_node::managed::Assignment;
-use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::MemberKind;
-use quorate_wal::OsDisk;
 
+use super::rebuilder::{Rebuilder, recover_from_directory};
 use super::{Job, Launcher, Managed, Origin, blocking, random_member_id};
 use crate::archive::ArchiveConfig;
-use crate::backup::{BackupError, Succession, read_stopped};
 use crate::codec::MemberContext;
 use crate::config::{Config, Start};
 use crate::error::{MEMBERS_SETTING, RECOVERY_SETTING, StartError};
 use crate::machine::Machine;
-use crate::recovery::{
-    Application, CorruptSource, Intent, LocalMember, PlannedRecovery, RecoveryError, SourceId,
-};
+use crate::recovery::{Application, Intent, LocalMember, PlannedRecovery, RecoveryError};
 use crate::replica::Replica;
 use crate::setup::Setup;
 use crate::storage;
-use crate::storage::predecessor::Predecessor;
 use crate::threads::{Backend, random};
 use crate::transport::inquiry::cluster_of_peers;
 
@@ -89,33 +82,27 @@ impl Managed {
         machine: impl Fn() -> M + Send + Sync + 'static,
         intent: &Intent,
     ) -> Result<PlannedRecovery, RecoveryError> {
+        let rebuilder = self.rebuilder(config, machine)?;
+        let application = Application {
+            build: rebuilder.builder(),
+            restore: Arc::new(move |rebuild, into| rebuilder.restore_planned(rebuild, into)),
+        };
+        PlannedRecovery::of_application(LocalMember::managed(self, config), application, intent).await
+    }
+
+    /// Returns the steps of a recovery that need the state machine. Pass the same arguments as to [`Self::start`].
+    #[doc(hidden)]
+    pub fn rebuilder<M: Machine>(
+        &self,
+        config: &Config,
+        machine: impl Fn() -> M + Send + Sync + 'static,
+    ) -> Result<Rebuilder<M>, StartError> {
         let library = Library {
             managed: self,
             config,
             machine: (),
         };
-        // One recovery either builds or restores, so the two can share the new IDs.
-        let shared = Arc::new((library.single_member_config()?, machine));
-        let for_restore = Arc::clone(&shared);
-        let application = Application {
-            build: Arc::new(move |job| {
-                let (alone, machine) = &*shared;
-                let alone = alone.clone().data_dir(&job.into);
-                recover_from_directory(&alone, machine(), &job.from, None, job.highest_revision)
-            }),
-            restore: Arc::new(move |rebuild, into| {
-                let (alone, machine) = &*for_restore;
-                let (SourceId::Backup(lineage @ Some(_)), Some(archive)) =
-                    (&rebuild.source.id, &alone.archive)
-                else {
-                    return Err(
-                        "a managed application can restore only the end of its continuous backup".into(),
-                    );
-                };
-                Ok(archive.restore_for(rebuild, *lineage, &alone.clone().data_dir(into), machine)?)
-            }),
-        };
-        PlannedRecovery::of_application(LocalMember::managed(self, config), application, intent).await
+        Ok(Rebuilder::new(library.single_member_config()?, machine))
     }
 
     /// The importing member is the only voter of its new cluster, so it would accept writes next to an existing one.
@@ -259,35 +246,6 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
         let problem = format!("failed to bootstrap a new cluster from this member's data: {problem}");
         StartError::config(RECOVERY_SETTING, problem)
     }
-}
-
-/// Writes the data directory that `config` describes, with the state of the stopped node in `from`.
-///
-/// The whole log is replayed. Entries beyond the known commit index may have been acknowledged by the lost quorum.
-fn recover_from_directory<M: Machine>(
-    config: &Config,
-    machine: M,
-    from: &Path,
-    predecessor: Option<Predecessor>,
-    revision_floor: u64,
-) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let mut machine = config.for_replay(machine);
-    // The replay writes to an embedded store. It gets a copy, so that the original survives a discarded recovery.
-    let _copy = crate::store::open_copy(&mut machine, from, &config.data_dir)?;
-    let (replay, old_cluster) = match read_stopped(from, machine) {
-        Err(error @ BackupError::Directory { .. }) => return Err(CorruptSource(error.to_string()).into()),
-        replayed => replayed?,
-    };
-
-    let staging = config.stage()?;
-    let succession = Succession {
-        predecessor,
-        revision_floor,
-        inherited: Ancestry::read(&OsDisk::open(from)?)?,
-        ..Succession::default()
-    };
-    config.begin_with(&staging, replay, old_cluster, succession)?;
-    Ok(staging.finish()?)
 }
 
 /// Copies the ids and the members of an assignment into `config`.

@@ -30,6 +30,7 @@
 mod launch;
 mod library;
 mod list;
+mod rebuilder;
 mod reconciling;
 mod restoring;
 mod waiting;
@@ -51,6 +52,8 @@ pub use quorate_node::managed::Assignment;
 pub use quorate_node::managed::{
     ListConflict, Recovery, Site, Wanted, WantedError, WantedMember, is_standby,
 };
+#[doc(hidden)]
+pub use rebuilder::Rebuilder;
 
 use crate::archive::Lookup;
 use crate::config::Config;

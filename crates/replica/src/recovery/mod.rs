@@ -1,5 +1,7 @@
 //! Disaster recovery: survey a cluster's members, plan how it continues, and execute the plan.
 //!
+//! The `quorate-operations` crate has a ready-made `recover` command. Use this module to build another interface.
+//!
 //! Every member that runs under [`Managed`] takes part automatically. A recovery stops the member's node with
 //! [`Stopped::Fenced`](crate::Stopped::Fenced), and the application's usual loop then calls [`Managed::start`] again.
 //!
@@ -61,6 +63,8 @@ pub use self::gate::Gate;
 pub use self::gate::{BuildJob, CorruptSource};
 pub(crate) use self::procedure::Application;
 pub use self::procedure::PlannedRecovery;
+#[doc(hidden)]
+pub use self::procedure::Steps;
 #[doc(hidden)]
 pub use self::restore_directory::RestoreDirectory;
 pub(crate) use self::surveyor::Lineages;
@@ -154,6 +158,13 @@ pub enum RecoveryError {
     /// The plan's source is not on a member, and has not been restored. No member was stopped.
     #[error("the plan continues from {0}, which must be restored first; use `Managed::plan_recovery`")]
     NotRestored(SourceId),
+    /// The server's users or roles changed during every restore. No member was stopped.
+    #[doc(hidden)]
+    #[error(
+        "the cluster's users or roles changed during every restore; stop the client that changes them and try again, \
+         or pass --restore-credentials, which also restores revoked access"
+    )]
+    CredentialsKeepChanging,
 }
 
 impl LocalMember {

@@ -1,4 +1,4 @@
-//! The steps of a recovery, which an application and `quorate recover` share.
+//! The steps of a recovery, which [`PlannedRecovery::execute`] and the `recover` commands share.
 //!
 //! ```text
 //! survey ──> plan ──> confirm ──> restore a backup or file ──> survey and check again ──> execute
@@ -15,7 +15,7 @@ use std::error::Error;
 use std::hash::{BuildHasher, RandomState};
 use std::mem::discriminant;
 use std::ops::ControlFlow;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,12 +39,42 @@ pub struct PlannedRecovery {
     surveyor: Surveyor,
     survey: Survey,
     plan: Plan,
-    planned_at: Instant,
+    /// `None` if the survey must be repeated before the execution.
+    surveyed_at: Option<Instant>,
+    /// Becomes [`Survey::request`].
+    request: Vec<String>,
     nonce: u64,
     /// The restored source, if that is not on a member.
     restored: Option<RestoreDirectory>,
     #[debug(skip)]
     application: Option<Application>,
+}
+
+/// The steps of [`PlannedRecovery::run`] that depend on the program.
+#[doc(hidden)]
+pub trait Steps {
+    /// The error of a step.
+    type Error: From<RecoveryError>;
+
+    /// Restores the source of `rebuild` in `directory`, as the data of a new single-member cluster.
+    fn restore(
+        &mut self,
+        rebuild: &Rebuild,
+        directory: RestoreDirectory,
+    ) -> impl Future<Output = Result<RestoreDirectory, Self::Error>>;
+
+    /// True if the restored data would bring back credentials that were revoked during the restore.
+    fn have_credentials_changed(&mut self, _: &Survey) -> impl Future<Output = bool> {
+        std::future::ready(false)
+    }
+
+    /// Completes when the operator cancels the recovery.
+    fn canceled(&self) -> impl Future<Output = ()> {
+        std::future::pending()
+    }
+
+    /// Returns the options of the execution, which begins immediately afterward.
+    fn options(&mut self, survey: &Survey) -> Result<ExecuteOptions, Self::Error>;
 }
 
 /// The steps that need an application's state machine.
@@ -55,7 +85,7 @@ pub(crate) struct Application {
 
 /// Restores the source of a rebuild as the data directory of a new single-member cluster. It may block.
 pub(crate) type Restorer =
-    Arc<dyn Fn(&Rebuild, PathBuf) -> Result<(), Box<dyn Error + Send + Sync>> + Send + Sync>;
+    Arc<dyn Fn(&Rebuild, &Path) -> Result<(), Box<dyn Error + Send + Sync>> + Send + Sync>;
 
 impl PlannedRecovery {
     /// Takes a survey, and plans an application's recovery.
@@ -84,7 +114,8 @@ impl PlannedRecovery {
             surveyor,
             survey,
             plan,
-            planned_at: Instant::now(),
+            surveyed_at: Some(Instant::now()),
+            request: Vec::new(),
             nonce: RandomState::new().hash_one(()),
             restored: None,
             application: None,
@@ -111,59 +142,95 @@ impl PlannedRecovery {
     /// plan no longer applies. For later errors, see [`LocalMember::execute`].
     pub async fn execute(
         mut self,
-        mut options: ExecuteOptions,
+        options: ExecuteOptions,
         progress: impl FnMut(Progress<'_>) -> ControlFlow<()>,
     ) -> Result<Outcome, RecoveryError> {
-        if let Some(application) = self.application.take() {
-            options.builder.get_or_insert(application.build);
-            self.restore(application.restore).await?;
-        }
-        self.check_again().await?;
-        self.execute_checked(options, progress).await
-    }
-
-    /// Returns the rebuild if its source is not on a member, and has not been restored.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn pending_restore(&self) -> Option<&Rebuild> {
-        external_rebuild(&self.plan).filter(|_| self.restored.is_none())
-    }
-
-    /// Creates the directory for the [pending restore](Self::pending_restore).
-    ///
-    /// # Errors
-    /// Fails if the local data directory is not writable.
-    #[doc(hidden)]
-    pub fn create_restore_directory(&self) -> std::io::Result<RestoreDirectory> {
-        RestoreDirectory::create(&self.surveyor.member.data_dir, self.nonce)
-    }
-
-    /// Accepts the completed restore, or discards an earlier one.
-    #[doc(hidden)]
-    pub fn set_restored(&mut self, restored: Option<RestoreDirectory>) {
-        self.restored = restored;
+        let data_dir = self.surveyor.member.data_dir.clone();
+        // A failure only wastes space.
+        let _ = blocking(move || RestoreDirectory::remove_abandoned(&data_dir)).await;
+        self.expire_survey();
+        let application = self.application.take();
+        self.run(&mut ApplicationSteps { application, options }, progress)
+            .await
     }
 
     /// Sets the arguments with which an operator can complete the recovery after an interruption.
     #[doc(hidden)]
     pub fn set_request(&mut self, request: Vec<String>) {
-        self.survey.request = request;
+        self.request = request;
+    }
+
+    /// Makes [`Self::run`] take another survey in any case. Call it after waiting for a person.
+    #[doc(hidden)]
+    pub fn expire_survey(&mut self) {
+        self.surveyed_at = None;
+    }
+
+    /// Restores the plan's source, unless a member has it or it has been restored already. [`Self::run`] does this too.
+    ///
+    /// # Errors
+    /// Fails if the local data directory is not writable, or the restore fails.
+    #[doc(hidden)]
+    pub async fn restore<S: Steps>(&mut self, steps: &mut S) -> Result<(), S::Error> {
+        let Some(rebuild) = external_rebuild(&self.plan).filter(|_| self.restored.is_none()) else {
+            return Ok(());
+        };
+        let data_dir = self.surveyor.member.data_dir.clone();
+        let nonce = self.nonce;
+        let directory = blocking(move || {
+            RestoreDirectory::create(&data_dir, nonce).map_err(|error| {
+                let problem = format!(
+                    "cannot write to {}; run this command as root or as the member's user, and check the free \
+                     space: {error}",
+                    data_dir.display()
+                );
+                RecoveryError::Restore(problem.into())
+            })
+        });
+        self.restored = Some(steps.restore(rebuild, directory.await?).await?);
+        Ok(())
+    }
+
+    /// Runs all steps that follow the confirmation.
+    ///
+    /// # Errors
+    /// See [`Self::execute`].
+    #[doc(hidden)]
+    pub async fn run<S: Steps>(
+        &mut self,
+        steps: &mut S,
+        progress: impl FnMut(Progress<'_>) -> ControlFlow<()>,
+    ) -> Result<Outcome, S::Error> {
+        for _ in 0..MAX_RESTORES {
+            self.restore(steps).await?;
+            if self.needs_check() {
+                tokio::select! {
+                    checked = self.check_again() => checked?,
+                    () = steps.canceled() => return Err(RecoveryError::Canceled(Stage::Fencing).into()),
+                }
+            }
+            // An administrator can revoke credentials until the members are fenced, so no slow step may follow this
+            // check.
+            if !steps.have_credentials_changed(&self.survey).await {
+                let options = steps.options(&self.survey)?;
+                return Ok(self.execute_checked(options, progress).await?);
+            }
+            self.restored = None;
+        }
+        Err(RecoveryError::CredentialsKeepChanging.into())
     }
 
     /// False if [`Self::check_again`] would gain nothing.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn needs_check(&self) -> bool {
-        must_watch_backup(&self.plan, &self.survey) || self.planned_at.elapsed() > MAX_SURVEY_AGE
+    fn needs_check(&self) -> bool {
+        let is_recent = self
+            .surveyed_at
+            .is_some_and(|time| time.elapsed() <= MAX_SURVEY_AGE);
+        must_watch_backup(&self.plan, &self.survey) || !is_recent
     }
 
     /// Takes another survey. The execution contacts only the members that were reachable for its plan, and others may
     /// have returned since.
-    ///
-    /// # Errors
-    /// Fails if unreachable members have extended the backup, or the plan no longer applies.
-    #[doc(hidden)]
-    pub async fn check_again(&mut self) -> Result<(), RecoveryError> {
+    async fn check_again(&mut self) -> Result<(), RecoveryError> {
         // A running cluster keeps extending its backup. That is irrelevant if the operator has selected one state, or
         // has abandoned that cluster.
         let is_watching = must_watch_backup(&self.plan, &self.survey);
@@ -188,16 +255,12 @@ impl PlannedRecovery {
         Ok(())
     }
 
-    /// The last step of [`Self::execute`], for a caller that has run the others.
-    ///
-    /// # Errors
-    /// See [`LocalMember::execute`].
-    #[doc(hidden)]
-    pub async fn execute_checked(
+    async fn execute_checked(
         &mut self,
         options: ExecuteOptions,
         mut progress: impl FnMut(Progress<'_>) -> ControlFlow<()>,
     ) -> Result<Outcome, RecoveryError> {
+        self.survey.request.clone_from(&self.request);
         let coordinator = Coordinator::new(&self.survey, self.plan.clone(), self.nonce);
         let member = &self.surveyor.member;
         member.require_restored(&coordinator)?;
@@ -215,22 +278,37 @@ impl PlannedRecovery {
             .coordinate(&self.survey, coordinator, options, on_progress)
             .await
     }
+}
 
-    async fn restore(&mut self, restore: Restorer) -> Result<(), RecoveryError> {
-        let Some(rebuild) = self.pending_restore().cloned() else {
-            return Ok(());
+/// The steps of [`PlannedRecovery::execute`].
+struct ApplicationSteps {
+    application: Option<Application>,
+    options: ExecuteOptions,
+}
+
+impl Steps for ApplicationSteps {
+    type Error = RecoveryError;
+
+    async fn restore(
+        &mut self,
+        rebuild: &Rebuild,
+        directory: RestoreDirectory,
+    ) -> Result<RestoreDirectory, RecoveryError> {
+        let Some(application) = &self.application else {
+            return Err(RecoveryError::NotRestored(rebuild.source.id.clone()));
         };
-        let data_dir = self.surveyor.member.data_dir.clone();
-        let nonce = self.nonce;
-        let restored = blocking(move || {
-            // A failure only wastes space.
-            let _ = RestoreDirectory::remove_abandoned(&data_dir);
-            let directory = RestoreDirectory::create(&data_dir, nonce)?;
-            restore(&rebuild, directory.path().to_owned())?;
-            Ok(directory)
-        });
-        self.restored = Some(restored.await.map_err(RecoveryError::Restore)?);
-        Ok(())
+        let restore = Arc::clone(&application.restore);
+        let rebuild = rebuild.clone();
+        let restored = blocking(move || restore(&rebuild, directory.path()).map(|()| directory));
+        restored.await.map_err(RecoveryError::Restore)
+    }
+
+    fn options(&mut self, _: &Survey) -> Result<ExecuteOptions, RecoveryError> {
+        let mut options = self.options.clone();
+        if let Some(application) = &self.application {
+            options.builder.get_or_insert(Arc::clone(&application.build));
+        }
+        Ok(options)
     }
 }
 
@@ -278,5 +356,6 @@ fn must_watch_backup(plan: &Plan, survey: &Survey) -> bool {
     plan.rebuild().is_some() && survey.must_watch_backup()
 }
 
+const MAX_RESTORES: usize = 3;
 /// A survey takes about this long if a member is unreachable, so repeating it sooner would gain nothing.
 const MAX_SURVEY_AGE: Duration = Duration::from_secs(2);

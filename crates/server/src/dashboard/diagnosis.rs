@@ -8,11 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::health::{Cause, Verdict};
-use quorate::managed::is_standby;
-use quorate::{MemberKind, NodeId, Status};
 use serde_json::{Value, json};
 
-use super::status::{hex, lag};
 use crate::migration::diagnosis::problems_for_peers;
 use crate::node::Node;
 use crate::pages::verdict;
@@ -20,7 +17,7 @@ use crate::security_report::{self, Audience};
 use crate::view::{Replication, View};
 
 /// The name of the report on both ports.
-pub(super) const NAME: &str = "diagnosis";
+pub(super) const NAME: &str = View::TOPIC;
 
 /// Serves the report on the peer port, where it needs no login and therefore no quorum.
 pub(super) fn serve_queries(node: &Arc<Node>) {
@@ -41,15 +38,6 @@ pub(super) async fn report(node: &Node, replicator_problems: Vec<String>, audien
     // After that read, the local state includes every acknowledged revocation.
     let security = security_report::report(node, audience);
     let raft = node.raft();
-    let roles = raft.configuration.members().into_iter().map(|id| {
-        let lag = if raft.leader == Some(id) {
-            Some(0)
-        } else {
-            lag(&raft, id)
-        };
-        let role = role(&raft, id).to_owned();
-        (hex(id.0), Replication { role, lag })
-    });
     let certificates = node.replica().certificate_expiry().into_iter();
 
     // The published verdict can be a second old, which would hide a lockout just after a restart.
@@ -63,7 +51,7 @@ pub(super) async fn report(node: &Node, replicator_problems: Vec<String>, audien
         verdict: verdict::report(node, &health, audience),
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         has_quorum,
-        replication: roles.collect(),
+        replication: Replication::of_members(&raft),
         certificates: certificates
             .map(|(what, expires)| (what.to_owned(), expires))
             .collect(),
@@ -81,21 +69,6 @@ async fn confirm_quorum(node: &Node) -> bool {
         tokio::time::timeout(READ_TIMEOUT, node.confirm_current()).await,
         Ok(Ok(()))
     )
-}
-
-fn role(raft: &Status, id: NodeId) -> &'static str {
-    let members = &raft.configuration;
-    if raft.leader == Some(id) {
-        "leader"
-    } else if is_standby(members, id) {
-        "standby"
-    } else if !members.is_voter(id) {
-        "learner"
-    } else if members.kind(id) == MemberKind::Witness {
-        "witness"
-    } else {
-        "follower"
-    }
 }
 
 const READ_TIMEOUT: Duration = Duration::from_secs(1);

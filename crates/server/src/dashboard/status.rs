@@ -12,6 +12,7 @@ use crate::node::Node;
 use crate::pages::verdict::{self, unless_stuck};
 use crate::security_report::{self, Audience};
 use crate::translate::alarm_name;
+use crate::view::lag;
 
 /// The report. A request that is `brief` gets it without the fields for earlier pages.
 pub(super) async fn report(dashboard: &Dashboard, caller: &Caller, request: &Value) -> Result<Value, Status> {
@@ -78,13 +79,6 @@ pub(super) async fn published(node: &Node) -> Result<Vec<Member>, Status> {
 /// An id as clients show it.
 pub(super) fn hex(id: u64) -> String {
     format!("{id:x}")
-}
-
-/// The number of committed entries that a member lacks. Only a leader knows it.
-pub(super) fn lag(raft: &RaftStatus, id: NodeId) -> Option<u64> {
-    // A new leader knows nothing of a member that has not answered it yet.
-    let progress = raft.progress.get(&id).filter(|peer| peer.match_index.0 > 0)?;
-    Some(raft.commit_index.0.saturating_sub(progress.match_index.0))
 }
 
 fn member(node: &Node, raft: &RaftStatus, id: NodeId, published: &[Member]) -> Value {

@@ -5,8 +5,7 @@
 
 use std::time::Duration;
 
-use quorate::NodeId;
-use quorate::health::{Cause, Finding, MemberHealth, Verdict};
+use quorate::health::{Cause, Finding, Verdict};
 use quorate_etcd_api::etcdserverpb::RangeRequest;
 use serde_json::{Value, json};
 use tonic::metadata::MetadataValue;
@@ -192,43 +191,13 @@ pub(crate) fn json(node: &Node) -> Value {
 
 /// Describes a verdict of this member.
 pub(crate) fn report(node: &Node, verdict: &Verdict, audience: Audience) -> view::Verdict {
-    let hex = |id: NodeId| format!("{:x}", id.0);
-    let finding = |finding: &Finding| view::Finding {
-        member: finding.member.map(hex),
-        cause: finding.cause.name().to_owned(),
-        effect: finding.effect.name().to_owned(),
-        text: finding.describe(|id| node.label_of(id)),
-        advice: finding.cause.server_advice().to_owned(),
-    };
-    let member = |(id, member): (&NodeId, &MemberHealth)| {
-        let seconds = |time: Duration| member.has_report.then_some(time.as_secs_f64());
-        view::Member {
-            id: hex(*id),
-            name: node.name_of(*id),
-            state: member.state.name().to_owned(),
-            uptime: seconds(member.uptime),
-            disk_wait: seconds(member.disk_wait),
-            sync: seconds(member.sync),
-            disk: member.disk_space.map(|disk| view::Disk {
-                free_bytes: disk.free_bytes,
-                total_bytes: disk.total_bytes,
-                data_bytes: disk.data_bytes,
-                is_data_negligible: disk.is_data_negligible(),
-            }),
-            commit_wait: seconds(member.commit_wait),
-        }
-    };
+    let common = view::Verdict::new(verdict, &node.raft(), |id| node.name_of(id), Cause::server_advice);
     view::Verdict {
-        id: Some(hex(verdict.node)),
         cluster_id: Some(format!("{:016x}", node.identity().cluster_id)),
-        state: verdict.state.name().to_owned(),
-        failures_tolerated: Some(verdict.failures_tolerated(&node.raft().configuration)),
-        backup_lag: verdict.backup_lag.map(|lag| lag.as_secs_f64()),
         following: diagnosis::following(node),
         migration: diagnosis::report(node),
-        findings: verdict.findings.iter().map(finding).collect(),
         warnings: security_report::warnings(node, audience),
-        members: verdict.members.iter().map(member).collect(),
+        ..common
     }
 }
 

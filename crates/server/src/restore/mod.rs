@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use quorate::backup::{Staging, refuse_unless_empty};
+use quorate::backup::{Restoration, Staging, refuse_unless_empty};
 use quorate::segments::Segments;
 use quorate::storage::ancestry::Ancestry;
-use quorate::storage::predecessor::{self, Predecessor};
-use quorate::storage::{OsDisk, RESTORED, StorageError};
+use quorate::storage::predecessor::Predecessor;
+use quorate::storage::{Beginning, OsDisk, StorageError};
 use quorate::tuning::CHUNK_BYTES;
 use quorate_backup::{Backup, BackupError, HashCheck, OfflineState, Position, import};
 use quorate_kv::{Import, Keyspace, RevisionBump, Storage};
@@ -267,46 +267,36 @@ fn begin_cluster(
     fill: impl FnOnce(Segments) -> io::Result<StoredKeyspace>,
 ) -> Result<Restored, RestoreError> {
     let identity = member.identity(Some(salt));
-    let member = ServerConfig {
-        data_dir: staging.path(),
-        ..member.clone()
-    };
+    let config = group_config(member, &identity);
     let salt = salt.to_file();
-    let predecessor = predecessor.map(|it| it.format());
-    let mut files = vec![(salt::FILE, &salt[..])];
-    if let Some(text) = &predecessor {
-        files.push((predecessor::FILE, text.as_bytes()));
-    }
-
-    let config = group_config(&member, &identity);
-    let options = Memory::of(&member.limits).segment_options();
+    let restoration = Restoration {
+        beginning: Beginning::restored(Some(Memory::of(&member.limits).segment_options())),
+        predecessor,
+        ancestry,
+        files: &[(salt::FILE, &salt[..])],
+    };
     let mut restored = Restored {
         identity,
         revision: 0,
         keys: 0,
         orphans: 0,
     };
-    let written = quorate::bootstrap_with_segments(&config, &files, options, |segments| {
+    let written = staging.install(&config, restoration, |segments, ancestry| {
         let StoredKeyspace { keyspace, orphans } = fill(segments)?;
         restored.revision = keyspace.revision().0;
+        ancestry.first_revision = restored.revision.unsigned_abs();
         restored.keys = keyspace.size().keys;
         restored.orphans = orphans;
         Ok(Box::new(snapshot_chunks(keyspace)))
     });
     written.map_err(RestoreError::Write)?;
 
-    let ancestry = Ancestry {
-        first_entry: RESTORED,
-        first_revision: restored.revision.unsigned_abs(),
-        ..ancestry
-    };
-    write_metadata(&member.data_dir, &ancestry).map_err(|error| RestoreError::Write(error.into()))?;
+    write_markers(&staging.path()).map_err(|error| RestoreError::Write(error.into()))?;
     Ok(restored)
 }
 
-fn write_metadata(data_dir: &Path, ancestry: &Ancestry) -> Result<(), StorageError> {
+fn write_markers(data_dir: &Path) -> Result<(), StorageError> {
     let directory = OsDisk::open(data_dir).map_err(io_error_at(data_dir))?;
-    ancestry.write(&directory)?;
     crate::etcd_guard::write_markers(&directory).map_err(io_error_at(data_dir))?;
     Ok(())
 }

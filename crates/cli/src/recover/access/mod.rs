@@ -7,8 +7,7 @@ mod reading;
 #[cfg(test)]
 mod tests;
 
-use super::sources::Sources;
-use super::{Options, show};
+use super::Options;
 use crate::local_member::LocalMember;
 use bytes::Bytes;
 use decision::{
@@ -20,6 +19,7 @@ use quorate::recovery::{
 };
 use quorate_ctl::cluster_file::ClusterFile;
 use quorate_kv::{AccessList, AuthStore, UserName};
+use quorate_operations::recover::{self, Sources};
 use quorate_server::AccessRule;
 use quorate_tls::CertificateRecord;
 use reading::{activity, read, runs_node};
@@ -172,7 +172,7 @@ impl Access {
         {
             notes.push(format!(
                 "The users, passwords, roles and client certificates of {} stay in force.",
-                show::label(&kept.id)
+                recover::label(&kept.id)
             ));
         }
         for version in self.known.iter().filter(|version| version.is_own) {
@@ -192,7 +192,7 @@ impl Access {
         for (id, reason) in unread.chain(unreachable).filter(|_| !list.users.is_empty()) {
             notes.push(format!(
                 "The latest users of {} were NOT read: {reason}.",
-                show::label(id)
+                recover::label(id)
             ));
             unverified.extend(list.users.keys().cloned());
         }
@@ -207,7 +207,7 @@ impl Access {
     }
 
     fn undecided_note(&self) -> String {
-        let chosen = show::label(&self.chosen.id);
+        let chosen = recover::label(&self.chosen.id);
         if self.keeps_current && matches!(self.chosen.id, SourceId::Backup(_)) {
             return format!(
                 "The newest known credentials stay in force. The affected users are listed once {chosen} is restored."
@@ -252,7 +252,7 @@ impl Access {
 
 /// Describes how the new cluster's `list` differs from that of another source.
 fn differences(list: &AccessList, other: &Version) -> Vec<String> {
-    let source = show::label(&other.source.id);
+    let source = recover::label(&other.source.id);
     let mut notes = Vec::from_iter(changed_access(list, &other.list, &other.source));
     // Release 0.2.2 deletes a revoked certificate's record, which then looks as if only the other history had issued it.
     let holders = users_with_added_certificates(list, &other.list);
@@ -273,7 +273,7 @@ fn changed_access(list: &AccessList, other: &AccessList, source: &Source) -> Opt
         format!(
             "The access of {} will differ from that in {}.",
             users(&changed),
-            show::label(&source.id)
+            recover::label(&source.id)
         )
     })
 }
@@ -377,5 +377,5 @@ fn is_covered(source: &Source, known: &[Version], survey: &Survey) -> bool {
 fn users(names: &BTreeSet<UserName>) -> String {
     let noun = if names.len() == 1 { "user" } else { "users" };
     let names = Vec::from_iter(names.iter().map(ToString::to_string));
-    format!("{noun} {}", show::names(&names))
+    format!("{noun} {}", recover::names(&names))
 }

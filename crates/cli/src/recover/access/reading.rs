@@ -1,13 +1,13 @@
 //! Reads the users and roles in one source.
 
-use crate::backup::watch;
 use crate::privileges::read_as_operator;
-use crate::recover::sources::{LocalCopy, Sources};
-use crate::snapshot::interruptible;
 use anyhow::{Context, bail, ensure};
 use quorate::archive::{ArchiveConfig, ArchiveError, Scratch};
 use quorate::recovery::{Activity, RestoreDirectory, Slot, SourceId, Survey};
 use quorate_kv::AccessList;
+use quorate_operations::recover::{LocalCopy, Sources};
+use quorate_operations::terminal::interruptible;
+use quorate_operations::terminal::watch;
 use quorate_server::offline::Entries;
 use quorate_server::{Archived, Backup, HashCheck, Losses, OfflineState, current_access};
 use std::hash::{BuildHasher, RandomState};

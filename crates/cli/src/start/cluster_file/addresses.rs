@@ -2,6 +2,7 @@
 
 use super::listeners::Listeners;
 use quorate_ctl::cluster_file::{ClusterFile, ListedMember};
+use quorate_operations::cluster_file::member_file::unknown_name;
 use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs, UdpSocket};
 use std::thread;
 
@@ -20,8 +21,6 @@ pub(super) enum Location {
 /// The reason why this machine's member cannot be determined.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NameError {
-    #[error("member {name:?} is not in the cluster file; set --name to one of {listed:?}, or add the member")]
-    Unknown { name: String, listed: Vec<String> },
     #[error(
         "no member's address belongs to this machine ({0}); correct the addresses, or pass --name if this \
          machine is behind NAT"
@@ -39,24 +38,10 @@ pub(super) enum NameError {
 /// Checks the name in `--name`, or finds the one member whose address belongs to this machine.
 pub(crate) fn local_name(file: &ClusterFile, given: Option<&str>) -> anyhow::Result<String> {
     match given {
-        Some(name) if file.member(name).is_none() => Err(unknown_name(file, name).into()),
+        Some(name) if file.member(name).is_none() => Err(unknown_name(file, name)),
         Some(name) => Ok(name.to_owned()),
         None => Ok(Hosts::resolve(file.members()).local_name()?),
     }
-}
-
-pub(super) fn unknown_name(file: &ClusterFile, name: &str) -> NameError {
-    NameError::Unknown {
-        name: name.to_owned(),
-        listed: file.members().into_iter().map(|member| member.name).collect(),
-    }
-}
-
-/// True if the host means the loopback interface on every machine.
-pub(crate) fn is_loopback_host(host: &str) -> bool {
-    host == "localhost"
-        || host.ends_with(".localhost")
-        || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 impl Hosts {

@@ -5,9 +5,10 @@
 //!   certificate, and the log tells the operator.
 //! - Only the listed address is required. If another process has a port on the others, the member does without them.
 
-use super::addresses::{Location, is_local, is_loopback_host};
+use super::addresses::{Location, is_local};
 use super::https;
 use crate::start::join;
+use quorate_operations::cluster_file::is_loopback_host;
 use quorate_server::{ServerConfig, Url};
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};

@@ -1,9 +1,10 @@
 //! Lets a command reach the client port of the member on its own machine, for example behind NAT.
 
 use super::addresses::is_local;
-use super::{https, marker};
+use super::https;
 use quorate_ctl::cluster_file::{ClusterFile, ListedMember};
 use quorate_ctl::credentials::Credentials;
+use quorate_operations::cluster_file::marker;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::Path;

@@ -8,43 +8,39 @@
 mod addresses;
 mod listeners;
 mod local_route;
-mod marker;
 mod running;
 #[cfg(test)]
 mod tests;
 mod validation;
 
-pub(crate) use addresses::{is_loopback_host, local_name};
+pub(crate) use addresses::local_name;
 pub(crate) use local_route::with_local_routes;
-pub(crate) use marker::{Markers, awaits_bootstrap};
-pub(super) use running::{Phase, follow, follow_server, member_list, open_process, record_join};
+pub(crate) use running::awaits_bootstrap;
+pub(super) use running::{follow, follow_server, open_process, record_join};
 pub(crate) use validation::check_contents;
 
 use super::Options;
 use addresses::Hosts;
 use anyhow::{Context, bail, ensure};
 use listeners::Listeners;
-use quorate_ctl::cluster_file::{ClusterFile, Settings, client_port};
+use quorate_operations::cluster_file::member_file::MemberFile;
+use quorate_operations::cluster_file::{ClusterFile, Settings, client_port, is_loopback_host};
 use quorate_server::{Scheme, Url};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The cluster file as it was when the member's settings were derived from it.
 #[derive(Clone)]
 pub(super) struct Applied {
-    pub(super) path: PathBuf,
-    pub(super) file: ClusterFile,
-    /// The URL at which the other members reach this one.
-    pub(super) peer_url: Url,
-    name: String,
-    data_dir: PathBuf,
+    pub(super) member: MemberFile,
     listeners: Listeners,
 }
 
 impl Applied {
-    fn markers(&self) -> Markers {
-        Markers::new(&self.path, &self.name, &self.data_dir)
+    /// The URL at which the other members reach this one.
+    pub(super) fn peer_url(&self) -> Url {
+        https(&self.member.peer.host, self.member.peer.port)
     }
 }
 
@@ -65,7 +61,7 @@ impl Options {
         let shown = path.display();
         check_contents(&file).with_context(|| format!("invalid cluster file {shown}"))?;
 
-        let (peer_url, listeners) = self
+        let applied = self
             .apply_addresses(&path, &file, given)
             .with_context(|| shown.to_string())?;
         self.apply_compaction(&file.settings, given)?;
@@ -75,31 +71,25 @@ impl Options {
         // A recorded default would later count as a flag, and override the file.
         self.settings.retain(|flag| given.contains(flag));
         self.settings.set_name(&self.member.name);
-        self.applied = Some(Applied {
-            path,
-            file,
-            peer_url,
-            name: self.member.name.clone(),
-            data_dir: self.effective_data_dir(),
-            listeners,
-        });
+        self.applied = Some(applied);
         Ok(())
     }
 
-    /// Sets the member's name and URLs, and returns its peer URL and the addresses that were chosen for it.
+    /// Sets the member's name and URLs, and chooses the addresses on which it listens.
     fn apply_addresses(
         &mut self,
         path: &Path,
         file: &ClusterFile,
         given: &BTreeSet<String>,
-    ) -> anyhow::Result<(Url, Listeners)> {
+    ) -> anyhow::Result<Applied> {
         let hosts = Hosts::resolve(file.members());
         if !given.contains("name") {
             self.member.name = hosts.local_name()?;
         }
-        let markers = Markers::new(path, &self.member.name, &self.effective_data_dir());
+        let mut own = MemberFile::new(path, file.clone(), &self.member.name, &self.effective_data_dir())?;
+        own.check = validation::check_for_member;
         let member = &mut self.member;
-        let peer_url = peer_url(&markers, file, &member.name)?;
+        let peer_url = https(&own.peer.host, own.peer.port);
         let client_url = https(peer_url.host(), client_port(peer_url.port()));
         if !given.contains("listen-peer-urls") {
             hosts.check_machine(&member.name)?;
@@ -143,7 +133,10 @@ impl Options {
             member.advertise_client_urls = vec![client_url];
         }
         self.require_https()?;
-        Ok((peer_url, listeners))
+        Ok(Applied {
+            member: own,
+            listeners,
+        })
     }
 
     /// With `--allow-plaintext`, an `https://` port serves both protocols, so a member may keep its `http://` flags.
@@ -209,16 +202,6 @@ fn retention(settings: &Settings) -> &str {
         .auto_compaction_retention
         .as_deref()
         .unwrap_or(DEFAULT_RETENTION)
-}
-
-fn peer_url(markers: &Markers, file: &ClusterFile, name: &str) -> anyhow::Result<Url> {
-    if let Some(member) = file.member(name) {
-        return Ok(https(&member.host, member.peer_port));
-    }
-    // A member that is being removed must be able to restart, because its removal may need its vote.
-    markers
-        .peer_url()?
-        .ok_or_else(|| addresses::unknown_name(file, name).into())
 }
 
 fn https(host: &str, port: u16) -> Url {

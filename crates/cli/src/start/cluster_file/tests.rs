@@ -2,10 +2,13 @@ use super::*;
 use crate::args::start_options;
 use crate::start::join;
 use quorate_ctl::cluster_file::parse_members;
+use quorate_operations::cluster_file::marker;
+use quorate_operations::cluster_file::member_file::Phase;
 use quorate_server::{AutoCompaction, ClusterState};
 use quorate_tls::ClusterSecret;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// A directory with the cluster file of three local members.
@@ -58,7 +61,7 @@ impl Machine {
         fs::create_dir_all(&data_dir).unwrap();
         options.settings.record(&data_dir);
         let applied = options.applied.unwrap();
-        assert_eq!(applied.poll(Phase::Joined), [""; 0]);
+        assert_eq!(applied.member.poll(Phase::Joined), [""; 0]);
         applied
     }
 
@@ -172,6 +175,7 @@ fn only_a_member_that_has_joined_refuses_to_bootstrap() {
         .unwrap()
         .applied
         .unwrap()
+        .member
         .poll(Phase::Starting);
     assert_eq!(machine.start("--name a").unwrap(), ClusterState::Existing);
     assert_eq!(machine.start("--name b").unwrap(), ClusterState::New);
@@ -197,11 +201,11 @@ fn foreign_and_outdated_files_are_refused_at_any_path() {
     machine.file.secret = current.clone();
     machine.save();
     let applied = machine.join();
-    applied.reload(&machine.file.to_text(), &current).unwrap();
+    applied.member.reload(&machine.file.to_text(), &current).unwrap();
 
     for secret in [outdated, ClusterSecret::generate().unwrap()] {
         machine.file.secret = secret;
-        assert!(applied.reload(&machine.file.to_text(), &current).is_err());
+        assert!(applied.member.reload(&machine.file.to_text(), &current).is_err());
         for name in ["cluster.conf", "other.conf"] {
             machine.path.set_file_name(name);
             machine.save();
@@ -216,7 +220,7 @@ fn only_changes_that_need_a_restart_are_reported() {
     let applied = machine.join();
     let warnings_after = |from, to| {
         machine.edit(from, to);
-        applied.poll(Phase::Joined).concat()
+        applied.member.poll(Phase::Joined).concat()
     };
     assert_eq!(warnings_after(":2382", ":2392"), "");
     assert!(warnings_after(":2380", ":2390").ends_with("this member's address"));
@@ -242,7 +246,9 @@ fn reload_refuses_what_startup_refuses() {
     let applied = machine.join();
     let assert_both_refuse = |expected| {
         machine.assert_refused("--name a", expected);
-        let reloaded = applied.reload(&fs::read_to_string(&machine.path).unwrap(), &machine.file.secret);
+        let reloaded = applied
+            .member
+            .reload(&fs::read_to_string(&machine.path).unwrap(), &machine.file.secret);
         assert!(reloaded.unwrap_err().to_string().contains(expected));
     };
     for (from, to, expected) in [
@@ -271,7 +277,7 @@ fn concurrent_writers_of_a_new_marker_all_succeed() {
         for _ in 0..8 {
             scope.spawn(|| {
                 barrier.wait();
-                assert_eq!(applied.poll(Phase::Joined), [""; 0]);
+                assert_eq!(applied.member.poll(Phase::Joined), [""; 0]);
             });
         }
     });

@@ -1,0 +1,146 @@
+//! Runs an application's commands.
+
+use super::arguments::{BackupAction, BackupFlags, ClusterState, Operation, SnapshotAction, StartFlags};
+use super::member::backup_of;
+use super::requests::{self, Job, saved};
+use super::{Application, BoxError, Member, MemberFlags, init};
+use crate::cluster_file::{ClusterFile, join_address};
+use crate::privileges::{self, Owner};
+use crate::recover::Program;
+use crate::status::{Deadline, Local};
+use crate::terminal::{output, show_warnings};
+use crate::{backup, recover, status};
+use anyhow::{Context, ensure};
+use quorate::archive::ArchiveConfig;
+use quorate::config::Start;
+use quorate::{Machine, Replica};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::process::ExitCode;
+
+pub(super) async fn start<M: Machine>(
+    application: &Application<M>,
+    flags: &StartFlags,
+    serve: impl AsyncFnMut(Replica<M>, &Member<M>) -> Result<(), BoxError>,
+) -> anyhow::Result<ExitCode> {
+    let mut member = application.member(&flags.member)?;
+    if flags.initial_cluster_state == ClusterState::Existing {
+        member.config.start = Start::Join;
+    }
+    member.config.reconciles |= flags.reconcile;
+    member.serve(serve).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs a command on its own runtime. The application's may have only one thread, and would wait at exit for a thread
+/// that is stuck on a disk.
+pub(super) async fn run<M: Machine>(
+    application: Application<M>,
+    operation: Operation,
+) -> anyhow::Result<ExitCode> {
+    let finished = tokio::task::spawn_blocking(move || {
+        let runtime = tokio::runtime::Runtime::new().context("cannot start the asynchronous runtime")?;
+        let result = runtime.block_on(operate(&application, operation));
+        runtime.shutdown_background();
+        result
+    });
+    finished.await.context("the command terminated unexpectedly")?
+}
+
+async fn operate<M: Machine>(application: &Application<M>, operation: Operation) -> anyhow::Result<ExitCode> {
+    let find = |flags: &MemberFlags| find_member(application, flags);
+    match operation {
+        Operation::Init {
+            cluster,
+            cluster_file,
+        } => init::run(&application.name, &cluster, &cluster_file)?,
+        Operation::Status { member, options } => return show_status(&find(&member)?, &options).await,
+        Operation::Recover { member, mut options } => {
+            options.invocation.program.clone_from(&application.name);
+            options.invocation.member_flags = member.to_words();
+            return Ok(recover::run(*options, find(&member)).await);
+        }
+        Operation::Backup(BackupAction::List(flags)) => {
+            backup::list(&open_backup(&flags)?, flags.output).await?
+        }
+        Operation::Backup(BackupAction::Verify { backup, limits }) => {
+            backup::verify(&open_backup(&backup)?, &limits, backup.output).await?;
+        }
+        Operation::Snapshot(SnapshotAction::Save { file, member }) => {
+            save_snapshot(&find(&member)?, &file).await?
+        }
+        Operation::RetryMigration { member } => run_job(&find(&member)?, Job::RetryMigration).await?,
+        Operation::RewindTime { member } => run_job(&find(&member)?, Job::RewindTime).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Describes the member, and makes root act as its user, so that the member can use the files that a command creates.
+fn find_member<M: Machine>(application: &Application<M>, flags: &MemberFlags) -> anyhow::Result<Member<M>> {
+    let member = application.member(flags)?;
+    let data_dir = &member.config.data_dir;
+    // A mistyped path would look like a lost disk, and a recovery would leave the real data behind.
+    let metadata = data_dir.metadata().with_context(|| {
+        format!(
+            "cannot use the data directory {}; pass the same --data-dir as to `start`, or start the member first",
+            data_dir.display()
+        )
+    })?;
+    privileges::act_as(Owner {
+        user: metadata.uid(),
+        group: metadata.gid(),
+    })?;
+    Ok(member)
+}
+
+async fn show_status<M: Machine>(member: &Member<M>, options: &status::Options) -> anyhow::Result<ExitCode> {
+    let local = Local {
+        client: member.local_member(),
+        description: member.description(),
+        restart_error: None,
+        awaits_bootstrap: member.file.markers().has_never_joined(&member.file.path),
+        settings: serde_json::Value::Null,
+    };
+    let mut evidence = status::examine(local, &mut Deadline::start(), async |_, _| {}).await?;
+    evidence.selected_by = "--name";
+    evidence.invocation = member.invocation.clone();
+    status::print(evidence, options)
+}
+
+fn open_backup(flags: &BackupFlags) -> anyhow::Result<ArchiveConfig> {
+    show_warnings();
+    let path = &flags.cluster_file;
+    backup_of(&ClusterFile::read(path)?, path)?.with_context(|| {
+        format!(
+            "the cluster has no continuous backup; set backup-url in {}, and restart the members",
+            path.display()
+        )
+    })
+}
+
+async fn save_snapshot<M: Machine>(member: &Member<M>, file: &Path) -> anyhow::Result<()> {
+    let file = std::path::absolute(file)?;
+    ensure!(
+        !file.exists() || (file.is_file() && quorate::backup::verify(&file).is_ok()),
+        "{} exists, and is not an intact snapshot file; delete it, or choose another path",
+        file.display()
+    );
+    ensure!(
+        !file.starts_with(&member.config.data_dir),
+        "a snapshot inside the data directory would be lost together with the data; choose another path"
+    );
+    if quorate::storage::is_locked(&member.config.data_dir) {
+        return run_job(member, Job::SaveSnapshot(file)).await;
+    }
+    let backup = member.config.machine::<0, M>((member.machine)()).backup(&file)?;
+    output::print(&format!(
+        "{}\nThe member is stopped, so the snapshot may lack the cluster's latest writes.\n",
+        saved(&file, &backup)
+    ))
+}
+
+async fn run_job<M: Machine>(member: &Member<M>, job: Job) -> anyhow::Result<()> {
+    let address = join_address(&member.file.peer.host, member.file.peer.port);
+    let message = requests::run(&member.local_member(), &address, job).await?;
+    output::print(&format!("{message}\n"))
+}

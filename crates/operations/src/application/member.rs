@@ -1,0 +1,185 @@
+//! Runs an application's member from a cluster file.
+
+use super::{Application, BoxError, Error, MemberFlags, requests};
+use crate::Invocation;
+use crate::cluster_file::member_file::{MemberFile, Phase};
+use crate::cluster_file::{ClusterFile, client_port, join_address};
+use anyhow::Context;
+use quorate::archive::ArchiveConfig;
+use quorate::config::Start;
+use quorate::managed::Managed;
+use quorate::{Config, Machine, Replica, Stopped};
+use std::convert::Infallible;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+
+/// The member on this machine, whether or not it is running. [`Application::member`] returns one.
+pub struct Member<M> {
+    pub(super) machine: Arc<dyn Fn() -> M + Send + Sync>,
+    pub(super) managed: Managed,
+    pub(super) config: Config,
+    pub(super) file: MemberFile,
+    pub(super) invocation: Invocation,
+}
+
+impl<M: Machine> Member<M> {
+    pub(super) fn open(application: &Application<M>, flags: &MemberFlags) -> anyhow::Result<Self> {
+        let path = &flags.cluster_file;
+        let contents = ClusterFile::read(path)?;
+        let default_dir = || format!("{}.{}", flags.name, application.name).into();
+        let data_dir = flags.data_dir.clone().unwrap_or_else(default_dir);
+        let data_dir = std::path::absolute(data_dir).context("invalid data directory")?;
+
+        let mut config = Config::new(0)
+            .cluster_name(&application.name)
+            .data_dir(data_dir)
+            .cluster_secret(path);
+        config.archive = backup_of(&contents, path)?;
+        let mut config = (application.configure)(config);
+        let file = MemberFile::new(path, contents, &flags.name, &config.data_dir)?;
+        // The member list cannot supply the address of a member that is being removed.
+        config
+            .listen
+            .get_or_insert_with(|| join_address(&file.peer.host, file.peer.port));
+        file.validate(&file.file)
+            .with_context(|| format!("cannot use cluster file {}", path.display()))?;
+
+        Ok(Self {
+            machine: Arc::clone(&application.machine),
+            managed: file.member_list()?,
+            config,
+            file,
+            invocation: Invocation {
+                program: application.name.clone(),
+                member_flags: flags.to_words(),
+            },
+        })
+    }
+
+    /// Returns the member's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.file.name
+    }
+
+    /// Returns the address for the application's clients, as `HOST:PORT`. Its port is the peer port minus one.
+    #[must_use]
+    pub fn client_address(&self) -> String {
+        join_address(&self.file.peer.host, client_port(self.file.peer.port))
+    }
+
+    /// Returns the settings of the member's nodes. Their IDs and peers are assigned later.
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Initializes a new cluster with the contents of `machine`, under the rules of [`Managed::bootstrap`]. Blocks.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Managed::bootstrap`]. Also fails if the member has already been part of the cluster.
+    pub fn import(&self, machine: M) -> Result<(), Error> {
+        if !self.file.markers().has_never_joined(&self.file.path) {
+            return Err(Error::HasJoined);
+        }
+        Ok(self.managed.bootstrap(self.config.machine::<0, M>(machine))?)
+    }
+
+    /// Runs the member until SIGTERM or SIGINT, and then shuts it down gracefully.
+    ///
+    /// A member gets a new node when it rejoins the cluster, for example after a recovery. `serve` is called for each
+    /// node, except on a witness. It may return as soon as it has opened its ports, or keep running, in which case its
+    /// future is dropped when the node stops.
+    ///
+    /// # Errors
+    /// Fails if a node cannot start, if it stops for a reason that needs an operator, or if `serve` fails.
+    pub async fn serve(
+        &self,
+        mut serve: impl AsyncFnMut(Replica<M>, &Self) -> Result<(), BoxError>,
+    ) -> Result<(), Error> {
+        let mut config = self.config.clone();
+        config.start = self
+            .file
+            .effective_start(config.start)
+            .map_err(Error::of_cluster_file)?;
+        // One future for all nodes, so that no signal is missed between two of them.
+        let mut termination = pin!(quorate::termination());
+        loop {
+            let machine = Arc::clone(&self.machine);
+            let node = tokio::select! {
+                biased;
+                () = &mut termination => return Ok(()),
+                node = self.managed.start(&config, move || machine()) => node?,
+                never = self.file.follow(Phase::Starting) => match never {},
+            };
+
+            let stopped = tokio::select! {
+                // A stopped node also makes `serve` fail, which must not hide the reason.
+                biased;
+                stopped = node.closed() => stopped,
+                () = &mut termination => {
+                    return match node.shutdown().await {
+                        stopped if stopped == Stopped::Shutdown || self.managed.comes_back(&stopped) => Ok(()),
+                        stopped => Err(stopped.into()),
+                    };
+                }
+                never = requests::answer(&node) => match never {},
+                never = self.follow_node(&node, &mut config.start) => match never {},
+                error = self.serve_node(&node, &mut serve) => {
+                    node.shutdown().await;
+                    return Err(Error::Serve(error));
+                }
+            };
+            if stopped == Stopped::Shutdown {
+                return Ok(());
+            }
+            if !self.managed.comes_back(&stopped) {
+                return Err(stopped.into());
+            }
+        }
+    }
+
+    /// Completes only if `serve` fails while the node is running.
+    async fn serve_node(
+        &self,
+        node: &Replica<M>,
+        serve: &mut impl AsyncFnMut(Replica<M>, &Self) -> Result<(), BoxError>,
+    ) -> BoxError {
+        let is_witness = self
+            .file
+            .file
+            .member(self.name())
+            .is_some_and(|own| own.is_witness);
+        if !is_witness
+            && let Err(error) = serve(node.clone(), self).await
+            && node.failure().is_none()
+        {
+            return error;
+        }
+        std::future::pending().await
+    }
+
+    /// Follows the cluster file, and forbids later bootstraps once the node has a leader. Any earlier, the bootstrap
+    /// could still be abandoned, and the next attempt would be blocked.
+    async fn follow_node(&self, node: &Replica<M>, start: &mut Start) -> Infallible {
+        let mut status = node.watch_status();
+        let has_leader = async { status.wait_for(|status| status.leader.is_some()).await.is_ok() };
+        tokio::select! {
+            true = has_leader => {}
+            never = self.file.follow(Phase::Starting) => return never,
+        }
+        *start = Start::Join;
+        self.file.follow(Phase::Joined).await
+    }
+}
+
+/// Returns the continuous backup of the cluster file at `path`, which also has its key.
+pub(super) fn backup_of(file: &ClusterFile, path: &Path) -> anyhow::Result<Option<ArchiveConfig>> {
+    let Some(url) = &file.settings.backup_url else {
+        return Ok(None);
+    };
+    let archive =
+        ArchiveConfig::new(url).with_context(|| format!("invalid backup-url in {}", path.display()))?;
+    Ok(Some(archive.key_file(path)))
+}

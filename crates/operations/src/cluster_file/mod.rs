@@ -1,0 +1,190 @@
+//! Reads and writes the cluster file, which holds the settings, the members and the secret of a cluster.
+//!
+//! - The secret comes last and has a checksum, so a truncated file is never mistaken for a shorter member list.
+//! - The secret is split off before anything else is parsed, so no error can quote it. Errors do not quote the values
+//!   of settings either, because a backup URL may contain a password.
+
+#[doc(hidden)]
+pub mod creation;
+#[doc(hidden)]
+pub mod marker;
+#[doc(hidden)]
+pub mod member_file;
+mod members;
+mod settings;
+#[doc(hidden)]
+pub mod syntax;
+#[cfg(test)]
+mod tests;
+
+#[doc(hidden)]
+pub use members::is_loopback_host;
+pub(crate) use members::join_address;
+pub use members::{ListedMember, MemberError, client_port, parse_members};
+pub use settings::{SettingError, Settings, parse_client_host, parse_host};
+
+use anyhow::{Context, ensure};
+use quorate::managed::{Site, Wanted};
+use quorate_tls::{ClusterSecret, SecretError};
+use std::fs;
+use std::path::Path;
+use syntax::without_comment;
+
+/// The contents of a valid cluster file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterFile {
+    /// The settings that all members share.
+    pub settings: Settings,
+    /// The secret from which certificates and backup keys come.
+    pub secret: ClusterSecret,
+    wanted: Wanted,
+}
+
+/// The reason why a cluster file is invalid.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ClusterFileError {
+    /// The file is neither UTF-8 nor UTF-16.
+    #[error("it is not a text file; use the cluster.conf that `quorate init` wrote")]
+    NotText,
+    /// The secret is missing or corrupt.
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+    /// The secret is not the last part of the file.
+    #[error("there is text after the cluster secret; move it above the secret, which must come last")]
+    TextAfterSecret,
+    /// The file has no member list.
+    #[error("the line `[members]` is missing; add it between the settings and the members")]
+    NoMembers,
+    /// The file does not state its format version.
+    #[error("the line `format = 1` is missing; add it at the top of the file")]
+    NoFormat,
+    /// The setting in the line with this number is invalid.
+    #[error("line {0}: {1}")]
+    Setting(usize, SettingError),
+    /// The member list is invalid.
+    #[error(transparent)]
+    Members(#[from] MemberError),
+    /// The line with this number has a character in a legacy encoding, outside a comment.
+    #[error("line {0}: a character is not valid UTF-8; save the file as UTF-8")]
+    Encoding(usize),
+}
+
+impl ClusterFile {
+    /// Assembles a file. `wanted` must come from [`parse_members`].
+    #[must_use]
+    pub fn new(settings: Settings, wanted: Wanted, secret: ClusterSecret) -> Self {
+        Self {
+            settings,
+            secret,
+            wanted,
+        }
+    }
+
+    /// Reads a cluster file.
+    ///
+    /// # Errors
+    /// Fails, naming the file, if it is unreadable or invalid.
+    pub fn read(path: &Path) -> anyhow::Result<Self> {
+        let shown = path.display();
+        let bytes = read_bytes(path).with_context(|| format!("cannot read cluster file {shown}"))?;
+        Self::parse(&bytes).with_context(|| format!("invalid cluster file {shown}"))
+    }
+
+    /// Parses a cluster file. Accepts CRLF line endings, a byte order mark and UTF-16.
+    ///
+    /// # Errors
+    /// Fails if any part of the file is invalid.
+    pub fn parse(bytes: &[u8]) -> Result<Self, ClusterFileError> {
+        let text = syntax::decode(bytes).ok_or(ClusterFileError::NotText)?;
+        let (before, secret, after) = ClusterSecret::split(&text)?;
+        if after.lines().any(|line| !without_comment(line).is_empty()) {
+            return Err(ClusterFileError::TextAfterSecret);
+        }
+
+        let mut lines: Vec<&str> = before.lines().map(without_comment).collect();
+        if let Some(index) = lines
+            .iter()
+            .position(|line| line.contains(char::REPLACEMENT_CHARACTER))
+        {
+            return Err(ClusterFileError::Encoding(index + 1));
+        }
+        let is_heading = |line: &&str| line.replace(' ', "").eq_ignore_ascii_case(MEMBERS_HEADING);
+        let heading = lines.iter().position(is_heading);
+        let heading = heading.ok_or(ClusterFileError::NoMembers)?;
+        for (number, line) in (1..).zip(&lines).skip(heading) {
+            settings::check_member_line(line)
+                .map_err(|problem| ClusterFileError::Setting(number, problem))?;
+        }
+        let settings = Settings::parse(&lines[..heading])?;
+
+        // Blank lines in place of the settings keep the line numbers in errors correct.
+        lines[..=heading].fill("");
+        let wanted = parse_members(&lines.join("\n"))?;
+        Ok(Self::new(settings, wanted, secret))
+    }
+
+    /// Returns the text of the file, including the secret.
+    #[must_use]
+    pub fn to_text(&self) -> String {
+        let mut lines: Vec<String> = self.members().iter().map(ToString::to_string).collect();
+        lines.extend(self.wanted.recovery().map(ToString::to_string));
+        format!(
+            "{HEADER}\n{}\n{MEMBERS_HEADING}\n{MEMBERS_COMMENT}\n{}\n\n{}",
+            self.settings.to_text(),
+            lines.join("\n"),
+            self.secret.to_text()
+        )
+    }
+
+    /// Returns the desired membership.
+    #[must_use]
+    pub fn wanted(&self) -> &Wanted {
+        &self.wanted
+    }
+
+    /// Returns all members, including witnesses and standbys, sorted by name.
+    #[must_use]
+    pub fn members(&self) -> Vec<ListedMember> {
+        self.wanted.members().iter().map(ListedMember::from).collect()
+    }
+
+    /// Returns the member with the given name, if it is listed.
+    #[must_use]
+    pub fn member(&self, name: &str) -> Option<ListedMember> {
+        self.wanted.named(name).map(ListedMember::from)
+    }
+
+    /// Returns the client URLs of the members that store data. Standbys come last; clients need them after a failover.
+    #[must_use]
+    pub fn client_urls(&self) -> Vec<String> {
+        let mut members = self.members();
+        members.retain(|member| !member.is_witness);
+        members.sort_by_key(|member| member.site == Site::Standby);
+        members.iter().map(ListedMember::client_url).collect()
+    }
+}
+
+fn read_bytes(path: &Path) -> anyhow::Result<Vec<u8>> {
+    // Opening a pipe could block forever, and a member could not reload it.
+    let metadata = fs::metadata(path)?;
+    ensure!(metadata.is_file(), "it is not a regular file");
+    ensure!(
+        metadata.len() <= MAX_BYTES,
+        "it exceeds the maximum size of 1 MiB"
+    );
+    Ok(fs::read(path)?)
+}
+
+/// The name that `quorate init` gives the file.
+pub const FILE_NAME: &str = "cluster.conf";
+const MAX_BYTES: u64 = 1 << 20;
+const MEMBERS_HEADING: &str = "[members]";
+const HEADER: &str = "\
+# Quorate cluster file. Keep it identical on all members, and keep a copy offline.
+# Anyone who can read it has full access to the cluster and can decrypt its backups.
+
+# After changing a setting, restart the members one at a time.";
+const MEMBERS_COMMENT: &str = "\
+# NAME=HOST[:PEER_PORT] [witness] [standby]. The client port is the peer port minus one.
+# Running members reload this list.";
