@@ -68,7 +68,9 @@ impl CampaignDeadline {
         let is_idle = view.role == RoleKind::Follower && step.events.is_empty() && step.writes.is_empty();
         // A lease promise expires by the clock, so no number of ticks bounds it.
         let has_promised = node.promised().is_some();
-        if !can_lead || !is_idle || has_promised {
+        // A node whose log lacks backed-up entries must not campaign (G21).
+        let is_held = node.election_hold().is_some();
+        if !can_lead || !is_idle || has_promised || is_held {
             self.idle_ticks = 0;
         }
         Invariant::Progress.require(self.idle_ticks <= self.limit_ticks, || {

@@ -307,6 +307,10 @@ fn service_rule_sentence(rule: ServiceRule) -> &'static str {
             "after fault injection ends, repeating the disaster recovery must bring all members into one \
              cluster, unless no copy of the data is left"
         }
+        ServiceRule::BackupIsHeeded => {
+            "until it follows a leader, a member must not serve, campaign with or vote for data that its \
+             backup contradicted when the member started"
+        }
         ServiceRule::SafeMeansRestorable => {
             "every write that a member reports as backed up must be restorable, and the health status must \
              report the backup lag and any detectable loss of backup data"

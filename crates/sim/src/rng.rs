@@ -58,6 +58,10 @@ pub(crate) enum Stream {
     Bucket,
     /// What other programs do in the data directories, at the strike with this number.
     Files(u64),
+    /// Whether one machine can read the backup at this time, in microseconds.
+    BackupRead(NodeId, u64),
+    /// The rollback of volumes that is prepared or executed at this time, in microseconds.
+    Rollback(u64),
 }
 
 /// A chance in parts per million.
@@ -186,6 +190,8 @@ impl Stream {
             Self::SilenceTimeout(node) => (16, node),
             Self::Files(strike) => (40, strike),
             Self::Bucket => (17, 0),
+            Self::BackupRead(node, time) => (41 + (node.0 << 32), time),
+            Self::Rollback(time) => (42, time),
         }
     }
 }

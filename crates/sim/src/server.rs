@@ -20,6 +20,7 @@ use quorate_node::machine::Machine;
 use quorate_node::maintenance::{Maintenance, RecordRepair};
 use quorate_node::member::{Member, Settings};
 use quorate_node::saver::Saver;
+use quorate_node::startup::Hold;
 use quorate_node::storage::{
     Allowance, Backlog, Damage, Identity, LogHold, LogReader, Opened, Options, ProgressFile, SEGMENTS_DIR,
     SNAPSHOTS_DIR, Snapshots, Storage, WAL_DIR,
@@ -98,6 +99,8 @@ pub(crate) struct Server {
     pub(crate) files: OperatorFiles,
     /// The members that its directory begins with.
     pub(crate) first: Configuration,
+    /// The hold with which its next node starts.
+    pub(crate) startup_hold: Option<Hold>,
     /// The role in which the process campaigns, if it does.
     campaign: Option<RoleKind>,
 }
@@ -231,6 +234,7 @@ impl Server {
             copy: None,
             files: OperatorFiles::default(),
             first,
+            startup_hold: None,
             campaign: None,
         }
     }
@@ -276,7 +280,7 @@ impl Server {
             snapshots: policy,
             allowance: Some(allowance),
             hold,
-            startup_hold: None,
+            startup_hold: self.startup_hold,
             may_have_former_peers: false,
         };
         let member = Member::start(&self.shared_disk(), (storage, opened.clone()), machine, settings);
@@ -621,7 +625,12 @@ impl Process {
 
     /// True if clients may read its state as it is.
     pub(crate) fn serves(&self) -> bool {
-        self.apply.applier.applied().index >= self.serves_from
+        self.apply.applier.applied().index >= self.serves_from && !self.is_held()
+    }
+
+    /// True while it waits for a leader, because the backup contradicts its data.
+    pub(crate) fn is_held(&self) -> bool {
+        self.driver.node().election_hold().is_some()
     }
 
     /// Stops in good order: writes the waiting jobs of the log, and marks the log as stopped.

@@ -32,7 +32,7 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
     // Those from 94 on have found bugs of owners, of the lag, of expiry and of dates.
     for seed in [
         6, 55, 57, 208, 769, 94, 224, 711, 1286, 1386, 2523, 5523, 9161, 19365, 26468, 27698, 27079, 26606,
-        15664, 30993, 49969, 3571, 394, 931,
+        15664, 30993, 49969, 3571, 394, 931, 37,
     ] {
         marks.add(&run_in("backup", seed, 0).marks);
     }
@@ -48,7 +48,7 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
 #[test]
 fn recovery_seeds_keep_all_rules_and_reach_all_rare_paths() {
     let mut marks = Marks::new();
-    for seed in [19, 37, 38, 55, 63, 84, 86, 248, 259, 343, 410, 502, 791] {
+    for seed in [19, 37, 38, 55, 63, 84, 86, 248, 259, 343, 410, 502, 791, 176, 10] {
         marks.add(&run_in("recovery", seed, 0).marks);
     }
     let (reached, missing): (Vec<_>, Vec<_>) = marks.of_recovery().partition(|(_, count)| *count > 0);

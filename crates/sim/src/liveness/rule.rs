@@ -5,8 +5,8 @@ use std::fmt;
 use crate::invariant::{Invariant, Violation};
 
 /// A promise of service within a stated time, or of managed members. [`Failure::rule`](crate::Failure::rule) names
-/// the promise that a run breaks. Its invariant is [`Invariant::Progress`], and for G1 to G5, G17 and G18 the nearest
-/// one of safety.
+/// the promise that a run breaks. Its invariant is [`Invariant::Progress`], and for G1 to G5, G17, G18 and G21 the
+/// nearest one of safety.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ServiceRule {
@@ -78,6 +78,8 @@ pub enum ServiceRule {
     RefusalsChangeNothing,
     /// G20: once faults end, repeating the recovery brings all members into one cluster, if any data is left.
     RecoveriesConverge,
+    /// G21: no member serves, campaigns with or votes for a log that its reachable backup contradicts.
+    BackupIsHeeded,
 }
 
 impl ServiceRule {
@@ -103,7 +105,7 @@ impl fmt::Display for ServiceRule {
 
 /// In the order of the declaration. The names are identifiers, not prose: JSON output reports them as `invariant`, and
 /// the public `Failure`, which cannot gain a field, carries its rule as a prefix of `detail`.
-const NAMES: [(ServiceRule, &str); 34] = [
+const NAMES: [(ServiceRule, &str); 35] = [
     (ServiceRule::WritesGoOn, "L4 writes go on"),
     (ServiceRule::ServesAgain, "L5 every member serves again"),
     (ServiceRule::StableLeader, "L6 a healthy leader stays"),
@@ -147,9 +149,11 @@ const NAMES: [(ServiceRule, &str); 34] = [
         "G19 a refusal changes nothing",
     ),
     (ServiceRule::RecoveriesConverge, "G20 recoveries converge"),
+    (ServiceRule::BackupIsHeeded, "G21 no outdated data is served"),
 ];
 
-const OF_SAFETY: [(ServiceRule, Invariant); 7] = [
+const OF_SAFETY: [(ServiceRule, Invariant); 8] = [
+    (ServiceRule::BackupIsHeeded, Invariant::SilentLoss),
     (ServiceRule::RecoveryKeepsWrites, Invariant::SilentLoss),
     (ServiceRule::SplitBrainIsReported, Invariant::ElectionSafety),
     (ServiceRule::OneCluster, Invariant::ElectionSafety),

@@ -19,6 +19,7 @@
 //! | [`FaultInjector`] | the time, kind and target of each fault |
 //! | [`Corruption`] | corrupt files and interrupted storage operations |
 //! | [`Amnesia`] | data directories that lose acknowledged writes |
+//! | [`HoldChecker`] | that members which start behind their backup wait for a leader |
 //! | [`Operator`] | membership changes |
 //! | [`Convergence`] | progress after the faults have ended |
 //!
@@ -50,6 +51,7 @@ mod operator;
 mod oracle;
 mod probes;
 mod sequences;
+mod startup;
 mod transfers;
 
 use std::collections::BTreeMap;
@@ -81,6 +83,7 @@ use self::managed::recovery::Recoveries;
 use self::operator::Operator;
 use self::oracle::Oracle;
 use self::probes::Probes;
+use self::startup::holds::HoldChecker;
 use self::transfers::Transfers;
 use crate::clients::Counts;
 use crate::fault::Fault;
@@ -105,6 +108,7 @@ pub(crate) struct World {
     injector: FaultInjector,
     corruption: Corruption,
     amnesia: Amnesia,
+    holds: HoldChecker,
     operator: Operator,
     convergence: Convergence,
 
@@ -159,6 +163,7 @@ impl World {
             injector: FaultInjector::new(env.seed(), incidents),
             corruption: Corruption::default(),
             amnesia: Amnesia::default(),
+            holds: HoldChecker::default(),
             operator: Operator::default(),
             convergence: Convergence::new(),
             hosts: Hosts::default(),

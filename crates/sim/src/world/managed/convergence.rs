@@ -100,6 +100,11 @@ impl ManagedConvergence {
         self.intact = self.intact.or(intact);
     }
 
+    /// Records that the operator has given up that cluster.
+    pub(super) fn forget_intact(&mut self) {
+        self.intact = None;
+    }
+
     /// True if a leader has been seen, but not within the time that an election takes.
     pub(super) fn is_leader_overdue(&self, env: &Environment) -> bool {
         self.led.is_some_and(|led| env.now().since(led) > ELECTION)

@@ -71,10 +71,16 @@ marks! {
     RestoreAsked "restore-asked" "A restore asked which history was meant.";
     RestoredByTime "restored-by-time" "A restore gave the state at a time.";
     TimeUnknown "time-unknown" "A restore refused a time at which the backup had not dated the writes.";
+    Held "held" "A member started with a hold, because the backup had entries that its log lacked.";
+    WitnessHeld "witness-held" "That member was a witness.";
+    VolumesRolledBack "volumes-rolled-back" "All or most members were restarted on earlier snapshots of their volumes.";
+    BackupChosen "backup-chosen" "Members waited because of the backup, and the operator continued with its data.";
 
     Converged "converged" "A run of the scenario `recovery` ended with one cluster. Its marks start with this one.";
     NothingLeft "nothing-left" "The run ended because the disasters had destroyed every copy of the data.";
     FilesRestored "files-restored" "All members were restored from file-level copies.";
+    MajorityRestored "majority-restored" "Only a majority of the members was restored from such copies.";
+    RollbackRecovered "rollback-recovered" "A recovery chose the backup while most members were held behind it.";
     RebuiltFromMember "rebuilt-from-member" "A recovery built a cluster from a member's data.";
     RebuiltFromBackup "rebuilt-from-backup" "A recovery built a cluster from the backup.";
     LaggingMemberSkipped "lagging-member-skipped" "A member's data lacked acknowledged writes of the chosen source.";

@@ -57,6 +57,8 @@ pub(super) enum Event {
     Silence(usize, Duration),
     /// The real disk of a host is mounted, or its copy is stopped.
     Undo(usize),
+    /// Members are restarted on earlier snapshots of their volumes.
+    RollBack,
     /// The URL of the backup leads to the right location again.
     SwapBack,
     /// The clock of a host is set right.

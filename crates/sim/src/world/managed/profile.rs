@@ -63,6 +63,11 @@ pub(crate) fn manage(profile: &mut Profile, (seed, scenario): (u64, Scenario), o
         profile.node.snapshot_every = 5;
         profile.client.think = Duration::from_millis(500);
     }
+    if has_rollbacks(seed, scenario) {
+        // The cluster must live long enough to back up writes that the snapshots lack.
+        profile.losses = Losses::Tolerable;
+        profile.client.think = Duration::from_secs(1);
+    }
     if scenario == Scenario::Recovery {
         configure_disasters(profile, options);
     } else if has_records(seed) {
@@ -152,6 +157,11 @@ pub(super) const TICK: Duration = Duration::from_millis(200);
 /// True for the seeds of such runs. They have no backup and no mistakes.
 pub(crate) fn has_records(seed: u64) -> bool {
     seed % 39 == 8
+}
+
+/// True for the runs in which the volumes of all or most members are rolled back together.
+pub(super) fn has_rollbacks(seed: u64, scenario: Scenario) -> bool {
+    scenario == Scenario::Backup && seed % 8 == 5 && !has_records(seed)
 }
 
 /// True for the runs in which leadership keeps moving during a replacement.

@@ -159,6 +159,8 @@ impl World {
         for event in &collected.step.events {
             self.amnesia.check_dispute(&self.cluster, node, event)?;
         }
+        self.holds
+            .check_turn(&self.cluster, node, &collected.step.events)?;
         self.checker
             .check_turn(&self.env, &mut self.cluster, &mut self.hosts, node, &collected)?;
         let is_loss = |event: &&Event| matches!(event, Event::EntriesLost { .. });

@@ -93,7 +93,7 @@ impl ContinuousBackup {
     }
 
     /// Empties the bucket. If it is a folder, one that the operator has prepared replaces it.
-    pub(super) fn renew_bucket(&mut self, env: &mut Environment) {
+    pub(in crate::world::managed) fn renew_bucket(&mut self, env: &mut Environment) {
         let mut store = self.store.lock();
         store.locations[0] = BucketContents::default();
         store.overwrites = false;

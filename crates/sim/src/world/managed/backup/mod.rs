@@ -6,6 +6,7 @@
 //! relocation a move of the backup that replaces objects
 //! checker    what must be true of each verdict, each change of the bucket, and the end of a run
 //! restores   what must be true of each restore and survey
+//! starts     what a starting member can learn from it
 //! ```
 //!
 //! A step of a loop takes no time, and the next one waits as long as its calls would have taken. Steps of other loops run
@@ -17,6 +18,7 @@ pub(super) mod faults;
 mod problems;
 mod relocation;
 mod restores;
+mod starts;
 mod store;
 
 use std::cell::{Cell, RefCell};

@@ -24,6 +24,7 @@ use crate::liveness::ServiceRule;
 use crate::ports::DriverOutputs;
 use crate::scenario::Scenario;
 use crate::schedule::Time;
+use crate::server::Process;
 use crate::world::cluster::Cluster;
 use crate::world::environment::Environment;
 use crate::world::oracle::Oracle;
@@ -72,8 +73,14 @@ pub(super) struct History {
 }
 
 impl ManagedChecker {
-    /// Notes that the node of a host can vote or acknowledge.
-    pub(super) fn note_part_taken(&mut self, hosts: &mut Hosts, host: usize) {
+    /// Notes that the node of a host can vote or acknowledge. A held node counts only once it does so.
+    pub(super) fn note_part_taken(&mut self, cluster: &Cluster, hosts: &mut Hosts, host: usize) {
+        if !cluster.node(host).is_some_and(Process::is_held) {
+            self.note_data_used(hosts, host);
+        }
+    }
+
+    fn note_data_used(&mut self, hosts: &mut Hosts, host: usize) {
         if let Some(data) = hosts.data_mut(host)
             && data.condition == Condition::Stale
         {
@@ -278,7 +285,12 @@ impl ManagedChecker {
             return Ok(());
         }
         let host = host_of(node);
-        let last = cluster.running(node).view().last;
+        let view = *cluster.running(node).view();
+        let last = view.last;
+        let mut events = outputs.step.events.iter();
+        if view.leader.is_some() || events.any(|event| matches!(event, Event::VoteGranted { .. })) {
+            self.note_data_used(hosts, host);
+        }
         if let Some(members) = &outputs.members {
             hosts.change_roster(host, |roster| roster.with_configuration(Arc::clone(members)));
         }
@@ -478,6 +490,10 @@ impl ManagedChecker {
 }
 
 impl History {
+    pub(super) fn committed_at(&self, index: Index) -> Option<EntryId> {
+        self.committed.get(&index).map(|entry| entry.id)
+    }
+
     /// Reports a violation of G3, unless a disaster has restored this cluster from old copies. Raft cannot prevent that
     /// loss, and the run continues in order to check the recoveries that follow.
     fn note_lost_entry(&mut self, env: &Environment, detail: String) -> Checked {

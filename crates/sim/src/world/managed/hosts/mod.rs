@@ -32,6 +32,7 @@ use crate::world::client_workload::ClientWorkload;
 use crate::world::cluster::Cluster;
 use crate::world::environment::Environment;
 use crate::world::events::ScheduledEvent;
+use crate::world::startup::backup_link::BackupLink;
 
 /// The machines that run managed members. It is empty in other runs.
 #[derive(Default)]
@@ -81,6 +82,7 @@ pub(super) struct Host {
     /// The assignment with which it has joined, until the first round of that node has been checked.
     pub(in crate::world::managed) joined: Option<Assignment>,
     pub(in crate::world::managed) look: Look,
+    pub(in crate::world::managed) backup_link: BackupLink,
 }
 
 impl Hosts {
@@ -181,6 +183,7 @@ impl Hosts {
             called: None,
             joined: None,
             look: first_look(env, backup),
+            backup_link: BackupLink::default(),
         });
         backup.add_part();
         host

@@ -28,6 +28,7 @@ use self::ledger::Ledger;
 use self::reports::BackedUp;
 use self::session::Session;
 use super::Event;
+use crate::scenario::Scenario;
 use crate::schedule::Time;
 use crate::world::environment::Environment;
 
@@ -90,7 +91,7 @@ pub(in crate::world) enum Disaster {
     PowerFailure(usize),
     /// All hosts lose their data.
     TotalLoss,
-    /// All hosts are restored from copies that were taken at different times.
+    /// All or most hosts are restored from copies that were taken at different times.
     FileCopies,
     /// The operators are partitioned with one host, and believe that the others are lost.
     Partition,
@@ -124,6 +125,11 @@ impl RecoveryEvent {
     pub(super) fn after(self, env: &mut Environment, delay: Duration) {
         env.later(delay, Event::Recovery(Box::new(self)));
     }
+}
+
+/// True for the two of three runs that have [`Recoveries::backup`].
+pub(super) fn has_state_backup(env: &Environment) -> bool {
+    env.scenario() == Scenario::Recovery && !env.seed().is_multiple_of(3)
 }
 
 /// In a cluster of four or six, the members from this one on are standbys.

@@ -11,7 +11,7 @@ use crate::world::World;
 use crate::world::faults::cut;
 use crate::world::managed::recovery::reports::BackedUp;
 use crate::world::managed::recovery::rules::{leaders, sole_leader};
-use crate::world::managed::recovery::{Disaster, FIRST_STANDBY, RecoveryEvent};
+use crate::world::managed::recovery::{Disaster, FIRST_STANDBY, RecoveryEvent, has_state_backup};
 use crate::world::managed::{Checked, HealingMark, letter, machine};
 
 impl World {
@@ -97,10 +97,9 @@ impl World {
         Ok(())
     }
 
-    /// Two of three runs have a backup. It belongs to one cluster until a successor takes it over.
+    /// The backup belongs to one cluster until a successor takes it over.
     fn advance_backup(&mut self) {
-        let has_backup = !self.env.seed().is_multiple_of(3);
-        if !has_backup || self.env.managed_rng().coin() {
+        if !has_state_backup(&self.env) || self.env.managed_rng().coin() {
             return;
         }
         for (cluster, host) in leaders(&self.cluster, &self.hosts) {
@@ -180,15 +179,12 @@ impl World {
                     self.lose_host(host, rng);
                 }
             }
-            Disaster::TotalLoss | Disaster::FileCopies => {
-                if disaster == Disaster::FileCopies {
-                    self.env.reach_healing(HealingMark::FilesRestored);
-                    self.oracle.note_second_history();
-                }
+            Disaster::TotalLoss => {
                 for host in hosts {
                     self.replace_disk(host, rng.span(Duration::ZERO, SHORT_OUTAGE));
                 }
             }
+            Disaster::FileCopies => self.restore_files(&hosts, rng),
             Disaster::Partition => {
                 self.isolate_host(hosts[0], rng.span(SHORT_OUTAGE, LONG_OUTAGE));
                 self.recoveries.favorite = Some(hosts[0]);
@@ -198,6 +194,24 @@ impl World {
             }
             Disaster::SuspectMember => self.recoveries.intent = Intent::Replace(name),
             Disaster::Maintenance => self.recoveries.intent = Intent::Switchover(name),
+        }
+    }
+
+    /// Restarts all `hosts` on their file-level copies, or only a majority of them.
+    fn restore_files(&mut self, hosts: &[usize], rng: &mut Rng) {
+        let (count, mark) = if rng.below(3) == 0 {
+            (hosts.len() / 2 + 1, HealingMark::MajorityRestored)
+        } else {
+            (hosts.len(), HealingMark::FilesRestored)
+        };
+        self.env.reach_healing(mark);
+        self.oracle.note_second_history();
+        let (restored, spared) = hosts.split_at(count);
+        for host in restored {
+            self.replace_disk(*host, rng.span(Duration::ZERO, SHORT_OUTAGE));
+        }
+        for host in spared {
+            self.hosts.host_mut(*host).backup = None;
         }
     }
 
@@ -215,7 +229,7 @@ impl World {
     }
 
     /// Restarts a host on its file-level copy, or on an empty disk if none was taken.
-    fn replace_disk(&mut self, host: usize, down: Duration) {
+    pub(super) fn replace_disk(&mut self, host: usize, down: Duration) {
         self.hosts.trace(&mut self.env, host, || "had its disk replaced");
         self.crash(host, down);
         let disk = self.hosts.host_mut(host).backup.take().unwrap_or_default();

@@ -19,6 +19,7 @@ use crate::world::managed::backup::faults::{HostFault, set_clock};
 use crate::world::managed::convergence::wanted_members;
 use crate::world::managed::disturbances::{Disturbance, LONG_OUTAGE, disturbs_replacements, has_disturbance};
 use crate::world::managed::hosts::volume::Volume;
+use crate::world::managed::profile::has_rollbacks;
 use crate::world::managed::{Checked, Event, HealingMark, host_of, letter, machine};
 
 impl World {
@@ -46,6 +47,9 @@ impl World {
         if self.backup.exists() {
             let struck = self.strike_backup(host, lasts);
             self.checker.defer(struck);
+        }
+        if has_rollbacks(self.env.seed(), self.env.scenario()) {
+            self.prepare_rollback();
         }
         match fault {
             Fault::LostDirectory => self.lose_disks(host, lasts, rng),

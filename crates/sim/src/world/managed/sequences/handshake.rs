@@ -56,8 +56,8 @@ impl World {
         })?;
         if self.admit(host, to, |it, _, _| it.on_welcome(to, &welcome))? == Some(Ok(())) {
             self.hosts.add_connection(host, to, peer);
-            self.checker.note_part_taken(&mut self.hosts, host);
-            self.checker.note_part_taken(&mut self.hosts, peer);
+            self.checker.note_part_taken(&self.cluster, &mut self.hosts, host);
+            self.checker.note_part_taken(&self.cluster, &mut self.hosts, peer);
         }
         Ok(())
     }

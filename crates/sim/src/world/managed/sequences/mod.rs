@@ -7,6 +7,7 @@ mod participant;
 mod process;
 mod recover;
 mod relatives;
+mod rollback;
 
 use std::time::Duration;
 
@@ -51,7 +52,8 @@ impl World {
                 self.cluster.server_mut(machine(host)).clock.set(by, direction)
             }
             Event::List(host, edition, list) => self.on_list(host, edition, list),
-            Event::Ambush(_) | Event::Silence(..) if self.env.are_faults_over() => {}
+            Event::Ambush(_) | Event::Silence(..) | Event::RollBack if self.env.are_faults_over() => {}
+            Event::RollBack => self.roll_back(),
             Event::Silence(host, lasts) => self.crash(host, lasts),
             Event::Ambush(host) => return self.strike_near(Some(machine(host))),
             Event::Undo(host) => return self.undo(host),
@@ -185,7 +187,9 @@ impl World {
         if self.review.waited(&self.env) < LIMIT / 2 {
             return false;
         }
-        self.admin.take_back_line(&mut self.env, &self.hosts, subject)
+        self.choose_backup()
+            || self.replace_foreign_backup()
+            || self.admin.take_back_line(&mut self.env, &self.hosts, subject)
             || self
                 .admin
                 .take_back_list(&mut self.env, &self.cluster, &self.hosts, intact)
@@ -342,10 +346,11 @@ impl World {
     }
 
     /// Ends the run early if a rule is broken after an old copy has taken part. No assertion is excused, and neither
-    /// is any rule in the scenario `recovery`, which must cope with old copies.
+    /// is G21 or any rule in the scenario `recovery`, because those are about old copies.
     pub(in crate::world) fn excuse(&mut self, violation: Violation) -> Checked {
-        let is_excusable =
-            ServiceRule::split(&violation.detail).is_some() && self.env.scenario() != Scenario::Recovery;
+        let rule = ServiceRule::split(&violation.detail).map(|(rule, _)| rule);
+        let is_excusable = rule.is_some_and(|rule| rule != ServiceRule::BackupIsHeeded)
+            && self.env.scenario() != Scenario::Recovery;
         if !self.checker.was_stale_data_used() || !is_excusable {
             return Err(violation);
         }

@@ -23,6 +23,7 @@ use crate::world::managed::hosts::draw_id;
 use crate::world::managed::hosts::recovery::{NewData, chunks_of, first_look};
 use crate::world::managed::hosts::rounds::Reconciled;
 use crate::world::managed::hosts::volume::{Condition, Data};
+use crate::world::managed::recovery::has_state_backup;
 use crate::world::managed::{Checked, HealingMark, Local, host_of, letter, machine};
 
 impl World {
@@ -31,7 +32,11 @@ impl World {
         if self.hosts.host(host).lifecycle.is_some() || self.cluster.server(node).is_lost {
             return Ok(());
         }
-        let lifecycle = Lifecycle::new(letter(self.hosts.host(host).name), self.cluster.directory(host));
+        let own = self.hosts.host(host);
+        let mut lifecycle = Lifecycle::new(letter(own.name), self.cluster.directory(host));
+        if self.backup.exists() || has_state_backup(&self.env) {
+            lifecycle.set_backup_reader(own.backup_link.reader());
+        }
         self.hosts.host_mut(host).lifecycle = Some(lifecycle);
         self.resume(host)
     }
@@ -126,10 +131,17 @@ impl World {
             return Ok(());
         }
         let list = Arc::clone(&self.hosts.host(host).list);
-        match self.call(host, |it| it.start(&list))? {
-            None => return Ok(()),
-            Some(Some(next)) => self.plan(host, next),
-            Some(None) => {
+        let can_read_backup = self.connect_backup(host);
+        let Some(next) = self.call(host, |it| it.start(&list))? else {
+            return Ok(());
+        };
+        self.holds.note_start(machine(host), None);
+        if can_read_backup {
+            self.check_start(host, next.as_ref())?;
+        }
+        match next {
+            Some(next) => self.plan(host, next),
+            None => {
                 self.hosts.turn_to(&self.env, host, None);
                 self.hosts.host_mut(host).look = first_look(&self.env, &self.backup);
                 self.ask(host);
@@ -178,6 +190,7 @@ impl World {
             self.checker
                 .note_directory(&mut self.oracle, &mut self.hosts, host, data)?;
         }
+        self.pass_hold(host);
         self.start_node(node)?;
         self.survey(host)?;
         let Some(process) = self.cluster.node(host) else {
@@ -194,7 +207,7 @@ impl World {
             return self.leave(host, reason, Stop::Removed);
         }
         if status.configuration.has_quorum(|it| it == status.id) {
-            self.checker.note_part_taken(&mut self.hosts, host);
+            self.checker.note_part_taken(&self.cluster, &mut self.hosts, host);
         }
         self.hosts.after(&mut self.env, Duration::ZERO, host, Local::Ask);
         self.dial_all(node)
@@ -283,6 +296,7 @@ impl World {
 
     pub(super) fn decide(&mut self, host: usize) -> Checked {
         self.hosts.after(&mut self.env, ROUND, host, Local::Ask);
+        self.connect_backup(host);
         let round = &mut self.hosts.host_mut(host).round;
         let list = round.list.take().expect("a round has begun");
         let answers = round.answers.clone();

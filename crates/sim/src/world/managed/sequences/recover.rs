@@ -83,6 +83,10 @@ impl World {
         let plan = coordinator.plan();
         let source = plan.rebuild().map(|rebuild| &rebuild.source.id);
         if matches!(source, Some(SourceId::Backup(_))) {
+            let held = self.cluster.processes().filter(|process| process.is_held());
+            if held.count() > session.survey.peers.len() / 2 {
+                self.env.reach_healing(HealingMark::RollbackRecovered);
+            }
             let saved = if plan.intent.is_point_in_time() {
                 self.env.managed_rng().pick(&session.backup)
             } else {
