@@ -31,7 +31,7 @@ impl Profile {
     pub(crate) fn draw_in(scenario: Scenario, seed: u64, options: &Options) -> Self {
         let kind = match scenario {
             Scenario::Ordinary | Scenario::Healing | Scenario::Backup | Scenario::Recovery => options.kind,
-            Scenario::Limping => Kind::Swarm,
+            Scenario::Limping | Scenario::Startup => Kind::Swarm,
             Scenario::Filling => Kind::Keyspace,
         };
         let options = &Options {
@@ -46,8 +46,9 @@ impl Profile {
             }
             Scenario::Limping => half_and(rng, &LIMPING, &BESIDE_LIMPING),
             Scenario::Filling => half_and(rng, &FILLING, &[]),
+            Scenario::Startup => half_and(rng, &[LostDirectory, OldCopy], &BESIDE_STARTUP),
         };
-        if nodes == 1 && !faults.contains(&Reconfigure) {
+        if nodes == 1 && !faults.contains(&Reconfigure) && scenario != Scenario::Startup {
             faults.retain(|fault| Fault::ALONE.contains(fault));
         }
         if nodes < 3 || faults.contains(&Reconfigure) {
@@ -98,6 +99,7 @@ impl Profile {
             }
             Scenario::Limping => profile.limp(rng),
             Scenario::Filling => profile.keep_long_logs(),
+            Scenario::Startup => profile.favor_starts(rng),
         }
         profile
     }
@@ -160,6 +162,21 @@ impl Profile {
         self.client.clients = self.client.clients.min(2);
         self.client.readers = 0;
         self.client.think = Duration::from_secs(1);
+    }
+
+    /// Spends the time of a run on starts: few heartbeats and operations, and short outages.
+    fn favor_starts(&mut self, rng: &mut Rng) {
+        self.strike_every = Duration::from_millis(rng.log_between(1_000, 6_000));
+        self.strike_lasts = Duration::from_millis(rng.log_between(300, 4_000));
+        self.node.tick = Duration::from_millis(100);
+        (self.node.heartbeat_ticks, self.node.election_ticks) = (1, 4);
+        // G21 reads a candidate's log at the end of its turn, so a turn must have only one input.
+        self.node.turn = Duration::ZERO;
+        self.node.segment_bytes = 16 << 10;
+        self.node.chunk_bytes = 64 << 10;
+        self.client.clients = self.client.clients.min(2);
+        self.client.readers = 0;
+        self.client.think = Duration::from_millis(600);
     }
 
     /// Counts entries as production does, so that only the bounds in bytes keep the log short.
@@ -421,6 +438,17 @@ fn draw_session_limits(seed: u64) -> SessionLimits {
 const SLOWING: [Fault; 6] = [SlowNode, Clog, Isolate, Halves, Blackhole, Comeback];
 const LIMPING: [Fault; 5] = [DiskStall, SlowNode, Clog, Blackhole, Pause];
 const BESIDE_LIMPING: [Fault; 7] = [DiskFull, Crash, Isolate, Halves, OneWay, Bridge, Transfer];
+/// The faults that restart processes, or keep a starting one from reaching its peers.
+const BESIDE_STARTUP: [Fault; 8] = [
+    Crash,
+    RestartLoop,
+    PowerLoss,
+    Pause,
+    Isolate,
+    Halves,
+    OneWay,
+    Drop,
+];
 const FILLING: [Fault; 5] = [Crash, PowerLoss, Isolate, DiskStall, DiskFull];
 
 #[cfg(test)]

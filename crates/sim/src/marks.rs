@@ -257,7 +257,12 @@ impl Marks {
 
     /// As [`Self::of_healing`], for [`Scenario::Recovery`](crate::Scenario::Recovery).
     pub fn of_recovery(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-        self.of_managed(HealingMark::Converged as usize..self.1.len())
+        self.of_managed(HealingMark::Converged as usize..HealingMark::RememberedById as usize)
+    }
+
+    /// As [`Self::of_healing`], for [`Scenario::Startup`](crate::Scenario::Startup).
+    pub fn of_startup(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+        self.of_managed(HealingMark::RememberedById as usize..self.1.len())
     }
 
     fn of_managed(&self, marks: std::ops::Range<usize>) -> impl Iterator<Item = (&'static str, u64)> + '_ {

@@ -311,6 +311,10 @@ fn service_rule_sentence(rule: ServiceRule) -> &'static str {
             "until it follows a leader, a member must not serve, campaign with or vote for data that its \
              backup contradicted when the member started"
         }
+        ServiceRule::EmptyMembersAreRefused => {
+            "an unmanaged member must not start with an empty data directory if a reachable peer remembers it, \
+             or if its reachable backup has data and no reachable peer does"
+        }
         ServiceRule::SafeMeansRestorable => {
             "every write that a member reports as backed up must be restorable, and the health status must \
              report the backup lag and any detectable loss of backup data"

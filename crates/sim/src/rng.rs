@@ -62,6 +62,8 @@ pub(crate) enum Stream {
     BackupRead(NodeId, u64),
     /// The rollback of volumes that is prepared or executed at this time, in microseconds.
     Rollback(u64),
+    /// The delays of one launch of an unmanaged member. Number zero has the times of the first launches.
+    Startup(u64),
 }
 
 /// A chance in parts per million.
@@ -192,6 +194,7 @@ impl Stream {
             Self::Bucket => (17, 0),
             Self::BackupRead(node, time) => (41 + (node.0 << 32), time),
             Self::Rollback(time) => (42, time),
+            Self::Startup(launch) => (43, launch),
         }
     }
 }

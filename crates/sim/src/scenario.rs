@@ -39,6 +39,11 @@ pub enum Scenario {
     /// Managed members lose their quorum, all of their data or a whole site, and operators run disaster recoveries,
     /// which are interrupted, repeated and run concurrently. The time of the faults is as in [`Self::Healing`].
     Recovery,
+    /// Unmanaged members ask their peers and their backup before each start. Two faults have a meaning of their own:
+    ///
+    /// - [`LostDirectory`](crate::Fault::LostDirectory): one, two or all members restart with empty directories.
+    /// - [`OldCopy`](crate::Fault::OldCopy): all or most members restart on earlier snapshots of their volumes.
+    Startup,
 }
 
 impl Scenario {
@@ -82,6 +87,7 @@ impl Scenario {
             Self::Healing,
             Self::Backup,
             Self::Recovery,
+            Self::Startup,
         ]
         .map(|scenario| (scenario, Kind::default()));
         let all = || ordinary.into_iter().chain(others);
@@ -101,6 +107,7 @@ impl Scenario {
             Self::Healing => "healing".to_owned(),
             Self::Backup => "backup".to_owned(),
             Self::Recovery => "recovery".to_owned(),
+            Self::Startup => "startup".to_owned(),
         }
     }
 }

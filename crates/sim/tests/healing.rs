@@ -1,4 +1,4 @@
-//! Seeds of the profiles `healing`, `backup` and `recovery`.
+//! Seeds of the profiles `healing`, `backup`, `recovery` and `startup`.
 //!
 //! A seed replays a specific situation only until the protocol or the simulator changes. The comments describe what
 //! each seed once exposed. Its current run may not reach that situation, so it does not replace a direct test.
@@ -57,6 +57,21 @@ fn recovery_seeds_keep_all_rules_and_reach_all_rare_paths() {
         missing,
         [],
         "add seeds that reach these; `quorate sim run --profile recovery` counts them"
+    );
+}
+
+#[test]
+fn startup_seeds_keep_all_rules_and_reach_all_rare_paths() {
+    let mut marks = Marks::new();
+    for seed in [1, 2, 5, 13, 70, 72] {
+        marks.add(&run_in("startup", seed, 0).marks);
+    }
+    let (reached, missing): (Vec<_>, Vec<_>) = marks.of_startup().partition(|(_, count)| *count > 0);
+    assert!(!reached.is_empty());
+    assert_eq!(
+        missing,
+        [],
+        "add seeds that reach these; `Marks::of_startup` counts them"
     );
 }
 

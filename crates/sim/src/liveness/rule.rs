@@ -5,8 +5,8 @@ use std::fmt;
 use crate::invariant::{Invariant, Violation};
 
 /// A promise of service within a stated time, or of managed members. [`Failure::rule`](crate::Failure::rule) names
-/// the promise that a run breaks. Its invariant is [`Invariant::Progress`], and for G1 to G5, G17, G18 and G21 the
-/// nearest one of safety.
+/// the promise that a run breaks. Its invariant is [`Invariant::Progress`], and for G1 to G5, G17, G18, G21 and G22
+/// the nearest one of safety.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ServiceRule {
@@ -80,6 +80,8 @@ pub enum ServiceRule {
     RecoveriesConverge,
     /// G21: no member serves, campaigns with or votes for a log that its reachable backup contradicts.
     BackupIsHeeded,
+    /// G22: no unmanaged member starts empty if a reachable peer remembers it, or only its backup has the data.
+    EmptyMembersAreRefused,
 }
 
 impl ServiceRule {
@@ -105,7 +107,7 @@ impl fmt::Display for ServiceRule {
 
 /// In the order of the declaration. The names are identifiers, not prose: JSON output reports them as `invariant`, and
 /// the public `Failure`, which cannot gain a field, carries its rule as a prefix of `detail`.
-const NAMES: [(ServiceRule, &str); 35] = [
+const NAMES: [(ServiceRule, &str); 36] = [
     (ServiceRule::WritesGoOn, "L4 writes go on"),
     (ServiceRule::ServesAgain, "L5 every member serves again"),
     (ServiceRule::StableLeader, "L6 a healthy leader stays"),
@@ -150,9 +152,14 @@ const NAMES: [(ServiceRule, &str); 35] = [
     ),
     (ServiceRule::RecoveriesConverge, "G20 recoveries converge"),
     (ServiceRule::BackupIsHeeded, "G21 no outdated data is served"),
+    (
+        ServiceRule::EmptyMembersAreRefused,
+        "G22 emptied members are refused",
+    ),
 ];
 
-const OF_SAFETY: [(ServiceRule, Invariant); 8] = [
+const OF_SAFETY: [(ServiceRule, Invariant); 9] = [
+    (ServiceRule::EmptyMembersAreRefused, Invariant::SilentLoss),
     (ServiceRule::BackupIsHeeded, Invariant::SilentLoss),
     (ServiceRule::RecoveryKeepsWrites, Invariant::SilentLoss),
     (ServiceRule::SplitBrainIsReported, Invariant::ElectionSafety),

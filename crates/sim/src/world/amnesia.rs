@@ -8,12 +8,15 @@
 //! - If no node that remembers more can be reached, the node takes part, and Raft promises nothing any more. From
 //!   then on only this is checked: no assertion fails, and whatever a client was told is there in the end, or some
 //!   member has refused something and said why.
+//! - In the scenario `startup`, any number of directories are emptied or rolled back at once, and nodes also compare
+//!   the random IDs of each other's directories. If such a loss goes unnoticed, clients' writes may be lost silently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_node::codec::StartRecord;
+use quorate_node::admission::{Need, Objection};
+use quorate_node::codec::{StartRecord, StreamKind, Welcome};
 use quorate_raft::{Event, Index, NodeId, Term};
 use quorate_wal::{Disk, MemDisk, OpenMode};
 
@@ -21,12 +24,14 @@ use super::client_workload::ClientWorkload;
 use super::cluster::Cluster;
 use super::environment::Environment;
 use super::events::ScheduledEvent;
+use super::managed::HealingMark;
 use super::operator::can_lose;
 use super::oracle::Oracle;
 use crate::cut::Cut;
 use crate::invariant::{Invariant, Violation};
 use crate::marks::Mark;
 use crate::rng::Rng;
+use crate::scenario::Scenario;
 use crate::server::{Death, Life};
 
 /// The directories of a run that have forgotten something, and what followed from it.
@@ -57,6 +62,10 @@ pub(super) struct Amnesia {
     admitted: BTreeMap<(NodeId, Life, NodeId), StartRecord>,
     /// The node whose log was shortened after an orderly stop, and its last synced and committed entry.
     must_reach: Option<(NodeId, Index)>,
+    /// Each node with each peer that its current directory has recorded.
+    acquaintances: BTreeSet<(NodeId, NodeId)>,
+    /// True if directories were replaced without regard to whether the others can notice it.
+    has_unbounded_loss: bool,
 }
 
 /// The result of exchanging start records.
@@ -107,6 +116,20 @@ impl Amnesia {
         may
     }
 
+    /// Records that a directory was emptied or rolled back, whatever has happened to the others.
+    pub(super) fn note_replaced_directory(&mut self, node: NodeId) {
+        self.has_unbounded_loss = true;
+        self.changed.insert(node);
+        self.commit_indexes.remove(&node);
+        self.disputes.remove(&node);
+        self.acquaintances.retain(|(owner, _)| *owner != node);
+    }
+
+    /// True if the current directory of `node` has certainly recorded `peer`.
+    pub(super) fn remembers(&self, node: NodeId, peer: NodeId) -> bool {
+        self.acquaintances.contains(&(node, peer))
+    }
+
     /// True if this node's directory was replaced or shortened, and the node has not started since.
     pub(super) fn has_forgotten(&self, node: NodeId) -> bool {
         self.changed.contains(&node)
@@ -121,12 +144,13 @@ impl Amnesia {
 
     /// True if one of the losses has happened that no member can notice (docs/internals/design/membership.md).
     pub(super) fn is_loss_undetectable(&self) -> bool {
-        self.replaced || self.alike || self.commit_forgotten
+        self.replaced || self.alike || self.commit_forgotten || self.has_unbounded_loss
     }
 
-    /// True if two leaders of one term have written entries with equal ids.
-    pub(super) fn has_ambiguous_entries(&self) -> bool {
-        self.alike
+    /// True if the members need not converge after an unnoticed loss: one has reported it, two leaders of one term have
+    /// written entries with equal IDs, or several directories may have been replaced.
+    pub(super) fn needs_operator(&self, cluster: &Cluster) -> bool {
+        self.is_loss_reported(cluster) || self.alike || self.has_unbounded_loss
     }
 
     /// Checks that a node that has refused a leader keeps its log, also after a restart.
@@ -220,6 +244,7 @@ impl Amnesia {
     /// Exchanges the start records of two processes, once, and checks the result.
     pub(super) fn handshake(
         &mut self,
+        env: &mut Environment,
         cluster: &mut Cluster,
         a: NodeId,
         b: NodeId,
@@ -230,6 +255,11 @@ impl Amnesia {
             return Ok(Handshake::Accepted);
         }
         for (node, peer) in [(a, b), (b, a)] {
+            if env.scenario() == Scenario::Startup && !self.admits_directory(cluster, node, peer)? {
+                env.reach_healing(HealingMark::DirectoryRejected);
+                let reason = format!("{node} has known it with another data directory");
+                return Ok(Handshake::Rejected { peer, reason });
+            }
             let start = cluster
                 .server(peer)
                 .process
@@ -259,6 +289,42 @@ impl Amnesia {
         }
         self.met.insert(pair);
         Ok(Handshake::Accepted)
+    }
+
+    /// Lets `node` record the directory of `peer`. Returns false if it has recorded another one before.
+    fn admits_directory(
+        &mut self,
+        cluster: &mut Cluster,
+        node: NodeId,
+        peer: NodeId,
+    ) -> Result<bool, Violation> {
+        let caller = cluster.server(peer).process.as_ref();
+        let hello = caller.map(|process| process.admission.hello(node, StreamKind::Messages));
+        let Some((hello, process)) = hello.zip(cluster.server_mut(node).process.as_mut()) else {
+            return Ok(true);
+        };
+        // The caller compares the start records.
+        let welcome = Welcome {
+            version: hello.version,
+            incarnation: hello.incarnation,
+            start: None,
+            origin: hello.origin,
+        };
+        let admission = &mut process.admission;
+        let mut verdict = admission.on_welcome(peer, &welcome);
+        if let Err(Objection::Need(Need::Record(seen))) = verdict {
+            let recorded = admission.known.first_seen(peer, seen);
+            recorded.expect("disks do not fail in this scenario");
+            verdict = admission.on_welcome(peer, &welcome);
+        }
+        self.acquaintances.insert((node, peer));
+
+        let was_changed = self.changed.contains(&peer) || self.unnoticed;
+        let is_justified = matches!(verdict, Err(Objection::LostDirectory(_))) && was_changed;
+        Invariant::Recovery.require(verdict.is_ok() || is_justified, || {
+            format!("{node} refused the intact data directory of {peer}: {verdict:?}")
+        })?;
+        Ok(verdict.is_ok())
     }
 
     /// Checks that the starts of a peer that one process admits never go back.

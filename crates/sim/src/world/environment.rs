@@ -37,7 +37,7 @@ impl Environment {
     pub(super) fn new(seed: u64, options: &Options, scenario: Scenario, wiring: Wiring) -> Self {
         let has_keyspace = match scenario {
             Scenario::Ordinary => options.kind == Kind::Keyspace,
-            Scenario::Limping | Scenario::Recovery => false,
+            Scenario::Limping | Scenario::Recovery | Scenario::Startup => false,
             Scenario::Healing | Scenario::Backup => has_records(seed),
             Scenario::Filling => true,
         };
@@ -120,7 +120,7 @@ impl Environment {
         self.marks.reach(mark);
     }
 
-    /// Counts a coverage mark of managed members.
+    /// Counts a coverage mark of managed members, or of the scenario `startup`.
     pub(super) fn reach_healing(&mut self, mark: HealingMark) {
         self.marks.reach_healing(mark);
     }

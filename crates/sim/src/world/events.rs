@@ -11,6 +11,7 @@ use super::cluster::health::DiskCall;
 use super::corruption::Overwrite;
 use super::faults::leader_partition::LeaderPartition;
 use super::faults::{mend, mend_when_behind};
+use super::startup::unmanaged::StartupEvent;
 use super::transfers::{End, PipeId, TransferId, stream_closed};
 use super::{World, managed};
 use crate::history::OperationId;
@@ -89,6 +90,8 @@ pub(super) enum ScheduledEvent {
     Room(NodeId),
     /// Something happens to a managed process or its list.
     Managed(managed::Event),
+    /// Something happens in the scenario `startup`.
+    Startup(StartupEvent),
     /// The faults end.
     Heal,
     /// The state of the healed cluster is checked.
@@ -153,6 +156,7 @@ impl World {
                 self.cluster.server_mut(node).make_room();
             }
             ScheduledEvent::Managed(event) => self.on_managed(event)?,
+            ScheduledEvent::Startup(event) => self.on_startup_event(event)?,
             ScheduledEvent::Heal => self.heal()?,
             ScheduledEvent::Look => self.look()?,
         }
@@ -196,6 +200,7 @@ impl World {
             | ScheduledEvent::Restart(_)
             | ScheduledEvent::Room(_)
             | ScheduledEvent::Managed(_)
+            | ScheduledEvent::Startup(_)
             | ScheduledEvent::Heal
             | ScheduledEvent::Look => return None,
         };

@@ -19,6 +19,7 @@
 //! | [`FaultInjector`] | the time, kind and target of each fault |
 //! | [`Corruption`] | corrupt files and interrupted storage operations |
 //! | [`Amnesia`] | data directories that lose acknowledged writes |
+//! | [`UnmanagedStarts`] | unmanaged members that ask their peers and their backup before they start |
 //! | [`HoldChecker`] | that members which start behind their backup wait for a leader |
 //! | [`Operator`] | membership changes |
 //! | [`Convergence`] | progress after the faults have ended |
@@ -84,6 +85,7 @@ use self::operator::Operator;
 use self::oracle::Oracle;
 use self::probes::Probes;
 use self::startup::holds::HoldChecker;
+use self::startup::unmanaged::UnmanagedStarts;
 use self::transfers::Transfers;
 use crate::clients::Counts;
 use crate::fault::Fault;
@@ -109,6 +111,7 @@ pub(crate) struct World {
     corruption: Corruption,
     amnesia: Amnesia,
     holds: HoldChecker,
+    starts: UnmanagedStarts,
     operator: Operator,
     convergence: Convergence,
 
@@ -164,6 +167,7 @@ impl World {
             corruption: Corruption::default(),
             amnesia: Amnesia::default(),
             holds: HoldChecker::default(),
+            starts: UnmanagedStarts::default(),
             operator: Operator::default(),
             convergence: Convergence::new(),
             hosts: Hosts::default(),
@@ -193,6 +197,8 @@ impl World {
         self.env.set_faults_end(Time::START + faults_last);
         if self.env.is_managed() {
             self.begin_managed()?;
+        } else if self.env.scenario() == Scenario::Startup {
+            self.begin_unmanaged();
         } else {
             for node in (1..=self.env.profile().nodes).map(NodeId) {
                 self.start(node)?;

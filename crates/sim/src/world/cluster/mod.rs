@@ -43,7 +43,7 @@ pub(super) struct AddressedInput {
 impl Cluster {
     /// The initial members, none of which has started.
     pub(super) fn new(env: &Environment, incidents: Incidents) -> Self {
-        let mut servers = first_members(env.seed(), env.profile());
+        let mut servers = first_members(env);
         if env.has_small_disks() {
             for server in servers.values_mut() {
                 server.limit_disk(CAPACITY);

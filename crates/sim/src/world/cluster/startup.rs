@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_node::codec::MemberContext;
 use quorate_node::storage::Opened;
 use quorate_raft::{Configuration, EntryId, MemberInfo, MemberKind, NodeId, Priority};
 
@@ -13,6 +14,7 @@ use crate::network::Arrival;
 use crate::profile::Profile;
 use crate::registers::MachineFlaw;
 use crate::rng::{Chance, Rng, Stream};
+use crate::scenario::Scenario;
 use crate::server::{Life, Server};
 use crate::world::Wiring;
 use crate::world::environment::Environment;
@@ -77,10 +79,19 @@ pub(crate) fn quirk_of(env: &Environment, node: NodeId) -> MachineFlaw {
 }
 
 /// The nodes that a run begins with, none of which has started.
-pub(super) fn first_members(seed: u64, profile: &Profile) -> BTreeMap<NodeId, Server> {
+pub(super) fn first_members(env: &Environment) -> BTreeMap<NodeId, Server> {
+    let seed = env.seed();
+    let profile = env.profile();
     let nodes = || (1..=profile.nodes).map(NodeId);
     let kind = |node: NodeId| (node, kind_of(seed, profile, node));
-    let described = nodes().map(|node| (node, info(seed, profile, node)));
+    let described = nodes().map(|node| {
+        let mut info = info(seed, profile, node);
+        // An inquiry names a member by its address.
+        if env.scenario() == Scenario::Startup {
+            info.context = MemberContext::at("", address_of(node)).encode();
+        }
+        (node, info)
+    });
     let first = Configuration::new(nodes(), [])
         .and_then(|first| first.with_info(described.filter(|(_, info)| *info != MemberInfo::default())))
         .expect("there is a node that keeps data, and no learner");
@@ -93,6 +104,11 @@ pub(super) fn first_members(seed: u64, profile: &Profile) -> BTreeMap<NodeId, Se
         );
     }
     servers
+}
+
+/// The peer address of an unmanaged member.
+pub(in crate::world) fn address_of(node: NodeId) -> String {
+    format!("{node}:2380")
 }
 
 /// The kind of a node. It keeps data, or it is a witness, for the whole run.

@@ -82,7 +82,7 @@ impl FaultInjector {
         let every = env.profile().strike_every;
         let after = match env.scenario() {
             Scenario::Limping => self.limping_pause(env),
-            Scenario::Ordinary | Scenario::Filling => self.rng.tail(every / 4, every / 2),
+            Scenario::Ordinary | Scenario::Filling | Scenario::Startup => self.rng.tail(every / 4, every / 2),
             Scenario::Healing | Scenario::Backup | Scenario::Recovery => {
                 self.rng.span(Duration::ZERO, 2 * every)
             }

@@ -1,4 +1,4 @@
-//! The rare events of managed members that many runs together must reach.
+//! The rare events of managed members, and of the scenario `startup`, that many runs together must reach.
 
 use quorate_node::managed::Wait;
 
@@ -98,6 +98,18 @@ marks! {
     BuildDiscarded "build-discarded" "A build failed, or its attempt had lost the fence.";
     InstructionRefused "instruction-refused" "A member refused an outdated instruction.";
     RestartedFenced "restarted-fenced" "A process found a fence at startup.";
+
+    RememberedById "remembered-by-id" "A peer knew an empty member's chosen ID. The marks of `startup` start with this one.";
+    RememberedByAddress "remembered-by-address" "A peer knew the address of an empty member with derived IDs.";
+    RefusedForBackup "refused-for-backup" "An empty member did not bootstrap, because only the backup had data.";
+    AwaitingRestore "awaiting-restore" "The run ended because only the backup had data.";
+    AskedAgain "asked-again" "An empty member asked its peers again after it had read the backup.";
+    StartedLate "started-late" "An initial member first started after the others had written the backup.";
+    EmptyUnnoticed "empty-unnoticed" "An emptied member started, because nothing that it reached remembered it.";
+    DirectoryRejected "directory-rejected" "A peer that remembered such a member refused it in a handshake.";
+    UnmanagedRolledBack "unmanaged-rolled-back" "All or most unmanaged members were restarted on earlier snapshots.";
+    UnmanagedHeld "unmanaged-held" "An unmanaged member started with a hold.";
+    UnmanagedWitnessHeld "unmanaged-witness-held" "An unmanaged witness started with a hold.";
 }
 
 impl HealingMark {

@@ -58,6 +58,9 @@ impl World {
         if self.env.is_managed() && self.apply_managed_fault(fault, node, lasts, rng) {
             return Ok(());
         }
+        if self.env.scenario() == Scenario::Startup && self.apply_startup_fault(strike, rng) {
+            return Ok(());
+        }
         match fault {
             Fault::Halves => cut(&mut self.env, &mut self.cluster, Cut::halves(nodes, rng), lasts),
             Fault::Isolate => cut(&mut self.env, &mut self.cluster, Cut::isolate(nodes, rng), lasts),

@@ -8,5 +8,6 @@ mod process;
 mod requests;
 mod settle;
 mod snapshots;
+mod startup;
 mod storage;
 mod turn;

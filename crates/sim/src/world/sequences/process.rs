@@ -11,6 +11,7 @@ use crate::invariant::{Invariant, Violation};
 use crate::marks::Mark;
 use crate::registers::Registers;
 use crate::replicated::Replicated;
+use crate::scenario::Scenario;
 use crate::server::{Death, NotStarted};
 use crate::world::World;
 use crate::world::amnesia::Handshake;
@@ -27,6 +28,8 @@ impl World {
     pub(in crate::world) fn start(&mut self, node: NodeId) -> Result<(), Violation> {
         if self.env.is_managed() {
             self.start_managed(node)
+        } else if self.env.scenario() == Scenario::Startup {
+            self.launch_unmanaged(node)
         } else {
             self.start_node(node)
         }
@@ -177,7 +180,7 @@ impl World {
 
     /// Lets two nodes tell each other the record of their last start, once. Returns false if they must not talk.
     pub(super) fn meet(&mut self, a: NodeId, b: NodeId) -> Result<bool, Violation> {
-        match self.amnesia.handshake(&mut self.cluster, a, b)? {
+        match self.amnesia.handshake(&mut self.env, &mut self.cluster, a, b)? {
             Handshake::Accepted => Ok(true),
             Handshake::Rejected { peer, reason } => {
                 self.retire(peer, &reason);
@@ -195,7 +198,7 @@ impl World {
     }
 
     /// Ends a node for good, for the reason `why`.
-    fn retire(&mut self, node: NodeId, why: &str) {
+    pub(super) fn retire(&mut self, node: NodeId, why: &str) {
         self.amnesia.note_detected(&mut self.env, node, why);
         self.kill(node);
         self.cluster.server_mut(node).is_lost = true;
@@ -247,6 +250,7 @@ impl World {
 
     pub(in crate::world) fn die(&mut self, node: NodeId, death: Death) {
         self.stop_node(node, death);
+        self.starts.cancel(node);
         self.end_managed(node);
     }
 

@@ -38,9 +38,7 @@ impl World {
     /// Checks if the cluster has come to rest, and goes on to the next phase if so.
     pub(in crate::world) fn look(&mut self) -> Result<(), Violation> {
         schedule_look(&mut self.env);
-        if self.oracle.have_guarantees_ended()
-            && (self.amnesia.is_loss_reported(&self.cluster) || self.amnesia.has_ambiguous_entries())
-        {
+        if self.oracle.have_guarantees_ended() && self.amnesia.needs_operator(&self.cluster) {
             // The cluster need not come to rest: which of the differing logs is right is for an operator to
             // decide.
             self.convergence.finish();
