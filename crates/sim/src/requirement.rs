@@ -315,6 +315,10 @@ fn service_rule_sentence(rule: ServiceRule) -> &'static str {
             "an unmanaged member must not start with an empty data directory if a reachable peer remembers it, \
              or if its reachable backup has data and no reachable peer does"
         }
+        ServiceRule::RevisionsOnlyGrow => {
+            "after a disaster recovery, the cluster must not reuse a revision that clients of any surveyed \
+             cluster have seen"
+        }
         ServiceRule::SafeMeansRestorable => {
             "every write that a member reports as backed up must be restorable, and the health status must \
              report the backup lag and any detectable loss of backup data"

@@ -48,7 +48,9 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
 #[test]
 fn recovery_seeds_keep_all_rules_and_reach_all_rare_paths() {
     let mut marks = Marks::new();
-    for seed in [19, 37, 38, 55, 63, 84, 86, 248, 259, 343, 410, 502, 791, 176, 10] {
+    for seed in [
+        19, 37, 38, 55, 63, 84, 86, 248, 259, 343, 410, 502, 791, 176, 10, 35, 45,
+    ] {
         marks.add(&run_in("recovery", seed, 0).marks);
     }
     let (reached, missing): (Vec<_>, Vec<_>) = marks.of_recovery().partition(|(_, count)| *count > 0);

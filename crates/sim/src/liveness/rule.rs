@@ -5,7 +5,7 @@ use std::fmt;
 use crate::invariant::{Invariant, Violation};
 
 /// A promise of service within a stated time, or of managed members. [`Failure::rule`](crate::Failure::rule) names
-/// the promise that a run breaks. Its invariant is [`Invariant::Progress`], and for G1 to G5, G17, G18, G21 and G22
+/// the promise that a run breaks. Its invariant is [`Invariant::Progress`], and for G1 to G5, G17, G18 and G21 to G23
 /// the nearest one of safety.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -82,6 +82,8 @@ pub enum ServiceRule {
     BackupIsHeeded,
     /// G22: no unmanaged member starts empty if a reachable peer remembers it, or only its backup has the data.
     EmptyMembersAreRefused,
+    /// G23: after a recovery, revisions are above those that clients of the surveyed clusters have seen.
+    RevisionsOnlyGrow,
 }
 
 impl ServiceRule {
@@ -107,7 +109,7 @@ impl fmt::Display for ServiceRule {
 
 /// In the order of the declaration. The names are identifiers, not prose: JSON output reports them as `invariant`, and
 /// the public `Failure`, which cannot gain a field, carries its rule as a prefix of `detail`.
-const NAMES: [(ServiceRule, &str); 36] = [
+const NAMES: [(ServiceRule, &str); 37] = [
     (ServiceRule::WritesGoOn, "L4 writes go on"),
     (ServiceRule::ServesAgain, "L5 every member serves again"),
     (ServiceRule::StableLeader, "L6 a healthy leader stays"),
@@ -156,9 +158,11 @@ const NAMES: [(ServiceRule, &str); 36] = [
         ServiceRule::EmptyMembersAreRefused,
         "G22 emptied members are refused",
     ),
+    (ServiceRule::RevisionsOnlyGrow, "G23 revisions only grow"),
 ];
 
-const OF_SAFETY: [(ServiceRule, Invariant); 9] = [
+const OF_SAFETY: [(ServiceRule, Invariant); 10] = [
+    (ServiceRule::RevisionsOnlyGrow, Invariant::RevisionOrder),
     (ServiceRule::EmptyMembersAreRefused, Invariant::SilentLoss),
     (ServiceRule::BackupIsHeeded, Invariant::SilentLoss),
     (ServiceRule::RecoveryKeepsWrites, Invariant::SilentLoss),

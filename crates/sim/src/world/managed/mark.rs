@@ -97,6 +97,8 @@ marks! {
     BuilderGivenUp "builder-given-up" "The operator chose to continue without an unreachable builder.";
     BuildDiscarded "build-discarded" "A build failed, or its attempt had lost the fence.";
     InstructionRefused "instruction-refused" "A member refused an outdated instruction.";
+    CompletedWhileStopped "completed-while-stopped" "A recovery was completed on the machine of a stopped member.";
+    BuiltWhileStopped "built-while-stopped" "The command built the new cluster in place of its stopped member.";
     RestartedFenced "restarted-fenced" "A process found a fence at startup.";
 
     RememberedById "remembered-by-id" "A peer knew an empty member's chosen ID. The marks of `startup` start with this one.";

@@ -65,6 +65,10 @@ pub(super) struct Host {
     pub(in crate::world::managed) lifecycle: Option<Lifecycle>,
     /// `None` while no process runs, and outside the scenario `recovery`.
     pub(in crate::world::managed) participant: Option<Participant>,
+    /// True while the operator keeps its member stopped to run `quorate recover`. Its participant is then the command's.
+    pub(in crate::world::managed) is_stopped: bool,
+    /// The member that the process has stopped for a recovery, and the revision that it had reached.
+    pub(in crate::world::managed) stopped_at: Option<(NodeId, u64)>,
     /// The number of its processes that have ended.
     run: u64,
     /// The step that the process has decided on. Its port is closed meanwhile.
@@ -173,6 +177,8 @@ impl Hosts {
             mounted: env.now(),
             lifecycle: None,
             participant: None,
+            is_stopped: false,
+            stopped_at: None,
             run: 0,
             next: None,
             peers: None,
@@ -325,6 +331,7 @@ impl Host {
     pub(in crate::world::managed) fn end_process(&mut self) -> bool {
         self.run += 1;
         self.participant = None;
+        self.stopped_at = None;
         self.lifecycle.take().is_some()
     }
 

@@ -7,13 +7,15 @@
 //! | [`reports`] | what a member or the backup tells a survey |
 //! | [`session`] | one run of the command |
 //! | [`ledger`] | which acknowledged writes each copy of the data really has |
+//! | [`revisions`] | the revisions of each cluster, and that no recovery reuses one |
 //! | [`rules`] | the rules that do not depend on those writes |
 //!
-//! Left out: unmanaged members, a recovery on a stopped member's machine, and the object store. The backup is a state
-//! that a leader has applied. The scenario `backup` checks that the real one restores such states.
+//! Left out: unmanaged members and the object store. The backup is a state that a leader has applied. The
+//! scenario `backup` checks that the real one restores such states.
 
 pub(super) mod ledger;
 pub(super) mod reports;
+pub(super) mod revisions;
 pub(super) mod rules;
 pub(super) mod session;
 
@@ -26,6 +28,7 @@ use quorate_raft::{EntryId, NodeId};
 
 use self::ledger::Ledger;
 use self::reports::BackedUp;
+use self::revisions::Revisions;
 use self::session::Session;
 use super::Event;
 use crate::scenario::Scenario;
@@ -36,6 +39,7 @@ use crate::world::environment::Environment;
 #[derive(Default)]
 pub(in crate::world) struct Recoveries {
     pub(in crate::world) ledger: Ledger,
+    pub(super) revisions: Revisions,
     /// The commands that are running, by their random nonce.
     pub(super) sessions: BTreeMap<u64, Session>,
     /// What the operators ask for, until a command has completed or refused it.
@@ -115,6 +119,7 @@ impl Recoveries {
         entry: EntryId,
     ) {
         self.ledger.note_acknowledged(machine, cluster, entry);
+        self.revisions.note_acknowledged(cluster, entry.index);
         if let Some(host) = self.lagging.take() {
             RecoveryEvent::Strike(Disaster::PowerFailure(host)).after(env, Duration::ZERO);
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_node::managed::Wanted;
 use quorate_node::recovery::{
-    Activity, Data, Duty, LogSummary, MemberReport, Peer, Slot, Source, SourceId, inspect,
+    Activity, Data, Duty, LogSummary, MemberReport, Participant, Peer, Slot, Source, SourceId, inspect,
 };
 use quorate_node::replay::Replay;
 use quorate_node::storage::ancestry::Ancestry;
@@ -16,6 +16,7 @@ use quorate_raft::{Index, MemberKind};
 use quorate_wal::{Disk, DiskOp, MemDisk};
 
 use super::ledger::{Contents, Ledger};
+use super::revisions::Revisions;
 use crate::liveness::ServiceRule;
 use crate::replicated::Replicated;
 use crate::world::cluster::Cluster;
@@ -43,13 +44,14 @@ pub(in crate::world::managed) struct Image {
 
 impl BackedUp {
     /// Takes the applied state of the node on `host`.
-    pub(in crate::world::managed) fn of(cluster: &mut Cluster, host: usize) -> Self {
+    pub(in crate::world::managed) fn of(cluster: &mut Cluster, revisions: &Revisions, host: usize) -> Self {
         let server = cluster.server(machine(host));
         let cluster_id = server.owner.0;
         let mut data = Data::default();
         data.ancestry = Ancestry::read(&server.disk).expect("reads do not fail");
         let applier = &mut cluster.running(machine(host)).apply.applier;
         let last = applier.applied();
+        data.revision = Some(revisions.at(cluster_id, last.index));
         data.log = Some(LogSummary {
             cluster: cluster_id,
             last,
@@ -127,12 +129,45 @@ impl Image {
 pub(in crate::world::managed) fn report_of(
     cluster: &Cluster,
     hosts: &Hosts,
+    revisions: &Revisions,
     host: usize,
 ) -> Checked<Option<MemberReport>> {
+    match &hosts.host(host).participant {
+        Some(participant) => describe(cluster, hosts, revisions, host, participant),
+        None => Ok(None),
+    }
+}
+
+/// Returns the report that a command reads from the directory of its stopped member, unless that is unreadable.
+pub(super) fn report_of_stopped(
+    cluster: &Cluster,
+    hosts: &Hosts,
+    revisions: &Revisions,
+    host: usize,
+) -> Checked<Option<MemberReport>> {
+    let participant = Participant::read(Arc::new(cluster.directory(host))).expect("reads do not fail");
+    describe(cluster, hosts, revisions, host, &participant)
+}
+
+/// Returns the revision of the node on `host`. A witness has none.
+pub(in crate::world::managed) fn revision_of(
+    cluster: &Cluster,
+    revisions: &Revisions,
+    host: usize,
+) -> Option<u64> {
+    let server = cluster.server(machine(host));
+    let node = cluster.node(host).filter(|_| server.kind == MemberKind::Full)?;
+    Some(revisions.at(server.owner.0, node.apply.applier.applied().index))
+}
+
+fn describe(
+    cluster: &Cluster,
+    hosts: &Hosts,
+    revisions: &Revisions,
+    host: usize,
+    participant: &Participant,
+) -> Checked<Option<MemberReport>> {
     let own = hosts.host(host);
-    let Some(participant) = &own.participant else {
-        return Ok(None);
-    };
     let server = cluster.server(machine(host));
     let disk: Arc<dyn Disk> = Arc::new(server.disk.clone());
     let changes = || CHANGES.map(|operation| server.disk.count(operation));
@@ -150,13 +185,26 @@ pub(in crate::world::managed) fn report_of(
             Activity::Leaderless
         };
         report.data = inspect::set_aside(&disk).expect("a node starts only after all moves");
-        let current = inspect::running(&disk, server.owner.0, &status).expect("reads do not fail");
+        let mut current = inspect::running(&disk, server.owner.0, &status).expect("reads do not fail");
+        current.revision = revision_of(cluster, revisions, host);
         report.data.insert(Slot::Current, current);
     } else if own.next.is_some() || matches!(participant.duty(), Duty::Build(_)) {
         report.activity = Activity::Busy;
+    } else if own.is_stopped {
+        report.activity = Activity::Stopped;
+        report.data = match inspect::stopped(&disk) {
+            Err(inspect::InspectError::UnfinishedMove) => return Ok(None),
+            data => data.expect("reads do not fail"),
+        };
     } else {
         report.activity = Activity::Waiting;
         report.data = inspect::stopped(&disk).expect("a process waits only after all moves");
+    }
+    if let Some((node, revision)) = own.stopped_at {
+        let is_of_node = |data: &&mut Data| data.membership.as_ref().is_some_and(|(id, _)| *id == node);
+        for data in report.data.values_mut().filter(is_of_node) {
+            data.revision.get_or_insert(revision);
+        }
     }
     participant.describe(&mut report);
 

@@ -34,9 +34,10 @@ impl Recoveries {
         let mut survey = Survey::default();
         survey.peers = peers_of(&hosts.host(0).list);
         for host in leaders.values() {
-            survey
-                .reports
-                .extend(report_of(cluster, hosts, *host)?.map(|report| (report.name.clone(), report)));
+            survey.reports.extend(
+                report_of(cluster, hosts, &self.revisions, *host)?
+                    .map(|report| (report.name.clone(), report)),
+            );
         }
         let verdict = plan(&survey, &Intent::Repair);
         ServiceRule::SplitBrainIsReported.require(matches!(verdict, Err(PlanError::SplitBrain(_))), || {

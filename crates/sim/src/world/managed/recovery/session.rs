@@ -6,7 +6,8 @@ use quorate_node::recovery::{Coordinator, Instruction, Intent, SourceId, Stage, 
 use quorate_node::storage::ancestry::Attempt;
 
 use super::ledger::{Ledger, Sources};
-use super::reports::{BackedUp, Image, peers_of, report_of};
+use super::reports::{BackedUp, Image, peers_of, report_of, report_of_stopped};
+use super::revisions::Revisions;
 use super::{ProcessId, RecoveryEvent};
 use crate::rng::Chance;
 use crate::schedule::Time;
@@ -21,6 +22,8 @@ use crate::world::managed::{Checked, letter, name_in};
 pub(in crate::world::managed) struct Session {
     /// The command ends if this process does, because its machine has then failed.
     pub(in crate::world::managed) local: ProcessId,
+    /// True if the local member is stopped. The command then reads its directory, and later takes its place.
+    pub(in crate::world::managed) is_local_stopped: bool,
     pub(in crate::world::managed) intent: Intent,
     pub(in crate::world::managed) survey: Survey,
     /// `None` until there is a plan.
@@ -54,6 +57,7 @@ impl Session {
             .extend(backup.last().map(|latest| latest.source.clone()));
         Self {
             local: hosts.process_id(host),
+            is_local_stopped: hosts.host(host).is_stopped,
             intent,
             survey,
             coordinator: None,
@@ -61,6 +65,11 @@ impl Session {
             since: env.now(),
             images: Vec::new(),
         }
+    }
+
+    /// False once the machine on which the command runs has failed.
+    pub(in crate::world::managed) fn is_alive(&self, hosts: &Hosts) -> bool {
+        hosts.process_id(self.local.host) == self.local
     }
 
     /// Schedules a survey. The members answer at different times, so it is not a consistent snapshot.
@@ -81,11 +90,18 @@ impl Session {
         &mut self,
         cluster: &Cluster,
         hosts: &Hosts,
+        revisions: &Revisions,
         host: usize,
     ) -> Checked {
-        if cluster.connects(self.local.host, host)
-            && let Some(report) = report_of(cluster, hosts, host)?
-        {
+        let reads_directory = self.is_local_stopped && host == self.local.host && self.coordinator.is_none();
+        let report = if reads_directory {
+            report_of_stopped(cluster, hosts, revisions, host)?
+        } else if cluster.connects(self.local.host, host) {
+            report_of(cluster, hosts, revisions, host)?
+        } else {
+            None
+        };
+        if let Some(report) = report {
             self.survey.reports.insert(report.name.clone(), report);
             if self.coordinator.as_ref().map(Coordinator::stage) == Some(Stage::Fencing) {
                 self.images.push(Image::of(cluster, hosts, host));

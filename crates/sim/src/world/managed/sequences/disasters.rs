@@ -34,7 +34,7 @@ impl World {
                     .sessions
                     .get_mut(&nonce)
                     .expect("a session ends between surveys");
-                return session.collect_report(&self.cluster, &self.hosts, host);
+                return session.collect_report(&self.cluster, &self.hosts, &self.recoveries.revisions, host);
             }
             RecoveryEvent::Surveyed(nonce) => return self.on_surveyed(nonce),
             RecoveryEvent::Deliver(process, _) | RecoveryEvent::Built(process, _)
@@ -86,7 +86,7 @@ impl World {
     }
 
     fn finish_recoveries(&mut self, leader: usize) -> Checked {
-        let last = BackedUp::of(&mut self.cluster, leader).contents;
+        let last = BackedUp::of(&mut self.cluster, &self.recoveries.revisions, leader).contents;
         let state = last.state.expect("a leader has a state");
         if !self.checker.has_diverged(last.cluster) {
             self.recoveries
@@ -103,7 +103,7 @@ impl World {
             return;
         }
         for (cluster, host) in leaders(&self.cluster, &self.hosts) {
-            let new = BackedUp::of(&mut self.cluster, host);
+            let new = BackedUp::of(&mut self.cluster, &self.recoveries.revisions, host);
             let backup = &mut self.recoveries.backup;
             let ancestors = &new.source.data.ancestry.ancestors;
             backup.retain(|old| !ancestors.contains_key(&old.contents.cluster));

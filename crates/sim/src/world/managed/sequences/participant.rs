@@ -11,7 +11,6 @@ use quorate_node::storage::ancestry::{Ancestry, Attempt};
 use quorate_node::storage::{RESTORED, StorageError};
 use quorate_raft::{MemberKind, NodeId, Status};
 
-use crate::digest::Digest;
 use crate::scenario::Scenario;
 use crate::server::Death;
 use crate::world::World;
@@ -19,7 +18,8 @@ use crate::world::managed::hosts::draw_id;
 use crate::world::managed::hosts::recovery::{NewData, chunks_of};
 use crate::world::managed::hosts::volume::Data;
 use crate::world::managed::recovery::RecoveryEvent;
-use crate::world::managed::recovery::reports::Image;
+use crate::world::managed::recovery::ledger::Contents;
+use crate::world::managed::recovery::reports::{Image, revision_of};
 use crate::world::managed::{Checked, HealingMark, machine};
 
 impl World {
@@ -29,9 +29,8 @@ impl World {
             return Ok(true);
         }
         if self.hosts.host(host).participant.is_none() {
-            match Participant::open(Arc::new(self.cluster.directory(host))) {
-                Ok(participant) => self.hosts.host_mut(host).participant = Some(participant),
-                Err(error) => return self.on_participant_error(host, &error).map(|()| false),
+            if !self.open_participant(host)? {
+                return Ok(false);
             }
             if self.participant(host).duty() == Duty::Hold {
                 self.env.reach_healing(HealingMark::RestartedFenced);
@@ -52,6 +51,15 @@ impl World {
                 self.hosts.turn_to(&self.env, host, None);
                 return self.survey(host).map(|()| false);
             }
+        }
+        Ok(true)
+    }
+
+    /// Opens the participant of a process, or of a command in its place. Returns false if the disk has ended that.
+    pub(super) fn open_participant(&mut self, host: usize) -> Checked<bool> {
+        match Participant::open(Arc::new(self.cluster.directory(host))) {
+            Ok(participant) => self.hosts.host_mut(host).participant = Some(participant),
+            Err(error) => return self.on_participant_error(host, &error).map(|()| false),
         }
         Ok(true)
     }
@@ -77,7 +85,9 @@ impl World {
         if duty == before {
             return Ok(());
         }
-        if self.cluster.node(host).is_some() {
+        if let Some(node) = self.cluster.node(host) {
+            let revision = revision_of(&self.cluster, &self.recoveries.revisions, host);
+            self.hosts.host_mut(host).stopped_at = revision.map(|revision| (node.view().id, revision));
             self.stop_node(machine(host), Death::Stopped);
             self.on_node_stopped(host)?;
         }
@@ -86,6 +96,9 @@ impl World {
             RecoveryEvent::Built(self.hosts.process_id(host), build).after(&mut self.env, delay);
         }
         self.admin.plan_targeted_strike(&mut self.env, host);
+        if self.hosts.host(host).is_stopped {
+            return self.survey(host);
+        }
         self.resume(host)
     }
 
@@ -99,30 +112,42 @@ impl World {
                 &mut self.keyspace,
                 &mut self.recoveries.ledger,
             );
-            result = match copies.remove(&slot).and_then(|(_, replay)| replay) {
-                Some(mut replay) => {
-                    let state = replay.machine().machine().state();
-                    self.write_build(host, build.attempt, state, chunks_of(replay.machine_mut()))
+            result = match copies.remove(&slot) {
+                Some((contents, Some(mut replay))) => {
+                    let chunks = chunks_of(replay.machine_mut());
+                    self.write_build(host, (build.attempt, build.highest_revision), &contents, chunks)
                 }
-                None => Err(format!("{slot:?} has no state")),
+                Some((_, None)) | None => Err(format!("{slot:?} has no state")),
             };
         }
         self.hosts
             .trace(&mut self.env, host, || format!("finished a build: {result:?}"));
         match self.participant(host).end_build(build, result) {
-            Ok(true) => self.plan(host, Next::Retry),
+            Ok(true) => self.on_installed(host, build.attempt)?,
             Ok(false) => self.env.reach_healing(HealingMark::BuildDiscarded),
             Err(error) => return self.on_participant_error(host, &error),
         }
         self.survey(host)
     }
 
-    /// Writes a single-member cluster with this state to the build directory of `attempt`.
+    fn on_installed(&mut self, host: usize, attempt: Attempt) -> Checked {
+        if self.hosts.host(host).is_stopped {
+            self.env.reach_healing(HealingMark::BuiltWhileStopped);
+        } else {
+            self.plan(host, Next::Retry);
+        }
+        let ancestry = Ancestry::read(&self.cluster.server(machine(host)).disk).expect("reads do not fail");
+        self.recoveries
+            .revisions
+            .check_installed(attempt, ancestry.first_revision)
+    }
+
+    /// Writes a single-member cluster with the state of `source` to the build directory of `attempt`.
     pub(super) fn write_build(
         &mut self,
         host: usize,
-        attempt: Attempt,
-        state: Digest,
+        (attempt, highest_revision): (Attempt, u64),
+        source: &Contents,
         chunks: Vec<Bytes>,
     ) -> Result<(), String> {
         let cluster = ClusterId(draw_id(&mut self.env));
@@ -134,12 +159,14 @@ impl World {
             predecessor: None,
             ancestry: Some(Ancestry {
                 first_entry: RESTORED,
+                first_revision: self.recoveries.revisions.bump(cluster, source, highest_revision),
                 ..Ancestry::default()
             }),
         };
         self.hosts
             .write_cluster(&self.env, &mut self.cluster, host, new, &mut data)
             .map_err(|error| error.to_string())?;
+        let state = source.state.expect("a source of a build has a state");
         self.recoveries.ledger.note_origin(cluster, state);
         self.oracle.note_second_history();
         self.checker.note_built_cluster(&mut self.hosts, host, data);

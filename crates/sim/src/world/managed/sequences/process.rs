@@ -29,10 +29,10 @@ use crate::world::managed::{Checked, HealingMark, Local, host_of, letter, machin
 impl World {
     pub(in crate::world) fn start_managed(&mut self, node: NodeId) -> Checked {
         let host = host_of(node);
-        if self.hosts.host(host).lifecycle.is_some() || self.cluster.server(node).is_lost {
+        let own = self.hosts.host(host);
+        if own.lifecycle.is_some() || own.is_stopped || self.cluster.server(node).is_lost {
             return Ok(());
         }
-        let own = self.hosts.host(host);
         let mut lifecycle = Lifecycle::new(letter(own.name), self.cluster.directory(host));
         if self.backup.exists() || has_state_backup(&self.env) {
             lifecycle.set_backup_reader(own.backup_link.reader());

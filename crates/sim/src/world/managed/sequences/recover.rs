@@ -1,7 +1,7 @@
 //! The operators of the scenario `recovery`, who run `quorate recover` whenever the cluster looks unhealthy.
 //!
 //! They confirm every plan, and choose a side when they are asked to. Until the faults end, two commands can run at
-//! once, and any command can be killed or canceled.
+//! once, any command can be killed or canceled, and the operators sometimes stop their own member first.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -12,9 +12,10 @@ use quorate_node::recovery::{
 use quorate_raft::{Index, MemberKind};
 
 use crate::liveness::ServiceRule;
+use crate::server::Death;
 use crate::world::World;
 use crate::world::managed::recovery::session::Session;
-use crate::world::managed::{Checked, HealingMark};
+use crate::world::managed::{Checked, HealingMark, machine};
 
 /// `Break` ends a command, with a description of its outcome.
 type Flow = ControlFlow<String>;
@@ -30,10 +31,16 @@ impl World {
         let rng = self.env.managed_rng();
         let any = rng.index(self.admin.listed().len());
         let host = self.recoveries.favorite.filter(|_| rng.coin()).unwrap_or(any);
-        if rng.below(odds) != 0 || self.hosts.host(host).participant.is_none() {
+        if rng.below(odds) != 0 || self.hosts.host(host).lifecycle.is_none() {
             return;
         }
         let nonce = rng.number();
+        if self.draw_interruption(STOP_ODDS) {
+            self.hosts
+                .trace(&mut self.env, host, || "was stopped before a recovery");
+            self.die(machine(host), Death::Stopped);
+            self.hosts.host_mut(host).is_stopped = true;
+        }
         let intent = self.recoveries.intent.clone();
         let mut session = Session::new(
             &self.env,
@@ -54,13 +61,19 @@ impl World {
             .expect("a session ends between surveys");
         let is_killed = self.draw_interruption(KILL_ODDS);
         let flow = match session.coordinator.take() {
-            _ if is_killed || !self.hosts.is_running(session.local) => Flow::Break("was killed".to_owned()),
+            _ if is_killed || !session.is_alive(&self.hosts) => Flow::Break("was killed".to_owned()),
             None => self.make_plan(&mut session, nonce)?,
             Some(coordinator) => self.coordinate(&mut session, coordinator)?,
         };
         if let Flow::Break(outcome) = flow {
             self.env.note(format!("recovery {nonce:016x} {outcome}"));
             self.recoveries.last_outcome = outcome;
+            if session.is_local_stopped {
+                let host = session.local.host;
+                self.hosts.host_mut(host).is_stopped = false;
+                let delay = self.env.managed_rng().span(Duration::ZERO, LATEST_START);
+                self.restart(machine(host), Death::Killed, delay);
+            }
         } else {
             session.begin_survey(&mut self.env, nonce);
             self.recoveries.sessions.insert(nonce, session);
@@ -69,6 +82,9 @@ impl World {
     }
 
     fn make_plan(&mut self, session: &mut Session, nonce: u64) -> Checked<Flow> {
+        if session.is_local_stopped && !session.survey.reports.contains_key(&session.survey.local) {
+            return Ok(Flow::Break("could not read its stopped member".to_owned()));
+        }
         let plan = match plan(&session.survey, &session.intent) {
             Ok(plan) => plan,
             Err(error) => {
@@ -81,8 +97,9 @@ impl World {
         });
         let coordinator = Coordinator::new(&session.survey, plan, nonce);
         let plan = coordinator.plan();
-        let source = plan.rebuild().map(|rebuild| &rebuild.source.id);
-        if matches!(source, Some(SourceId::Backup(_))) {
+        if let Some(rebuild) = plan.rebuild()
+            && matches!(rebuild.source.id, SourceId::Backup(_))
+        {
             let held = self.cluster.processes().filter(|process| process.is_held());
             if held.count() > session.survey.peers.len() / 2 {
                 self.env.reach_healing(HealingMark::RollbackRecovered);
@@ -92,15 +109,17 @@ impl World {
             } else {
                 session.backup.last().expect("the plan uses the backup")
             };
-            let state = saved.contents.state.expect("a backup has a state");
             if let Err(error) = self.write_build(
                 session.local.host,
-                coordinator.attempt(),
-                state,
+                (coordinator.attempt(), rebuild.highest_revision),
+                &saved.contents,
                 saved.chunks.clone(),
             ) {
                 return Ok(Flow::Break(format!("failed to restore the backup: {error}")));
             }
+        }
+        if session.is_local_stopped {
+            self.open_participant(session.local.host)?;
         }
         session.coordinator = Some(coordinator);
         Ok(Flow::Continue(()))
@@ -183,10 +202,15 @@ impl World {
             let sources = session.sources(&self.env, &mut self.cluster, &mut self.keyspace, ledger);
             ledger.forget_writes_of(|cluster| self.checker.has_diverged(cluster));
             ledger.check_plan(&mut self.env, plan, &sources)?;
+            let revisions = &mut self.recoveries.revisions;
+            revisions.check_plan(coordinator.attempt(), plan, &sources)?;
             self.recoveries.has_missed_member |= plan.rebuild().is_some() && !session.has_reached_all();
         }
         if matches!(stage, Stage::Done(_)) {
             self.env.reach_healing(mark_of(coordinator.plan()));
+            if session.is_local_stopped {
+                self.env.reach_healing(HealingMark::CompletedWhileStopped);
+            }
             self.recoveries.intent = Intent::Repair;
             return Ok(Flow::Break("is complete".to_owned()));
         }
@@ -221,6 +245,10 @@ fn mark_of(plan: &Plan) -> HealingMark {
 const KILL_ODDS: u64 = 25;
 /// The odds of a cancellation immediately after the builder has installed the new cluster.
 const LATE_CANCEL_ODDS: u64 = 6;
+/// The odds that the operators stop their member before they run a command.
+const STOP_ODDS: u64 = 5;
+/// The longest time until they start it again afterward.
+const LATEST_START: Duration = Duration::from_secs(2);
 /// Long enough for the other members to hold an election.
 const BUILDER_PARTITION: Duration = Duration::from_secs(4);
 /// The longest time that a command waits in one stage.
