@@ -12,6 +12,7 @@
 //! - Every participant records the builder before the build starts. A later attempt therefore knows where a new cluster
 //!   may exist.
 //! - A member gives up its ID only after the cluster that it joins is durable.
+//! - The builder never rejoins, because it would give up the only copy of the new cluster.
 
 use std::collections::BTreeSet;
 
@@ -234,6 +235,10 @@ impl Coordinator {
             .rebuild()
             .expect("only a plan with a rebuild reaches this stage");
         let name = rebuild.builder.clone();
+        assert!(
+            !self.plan.rejoining.contains(&name),
+            "member {name:?} would give up the cluster that it builds"
+        );
         let mut step = Step::wait_for(name.clone());
         let Some(report) = survey
             .reports

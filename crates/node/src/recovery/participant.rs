@@ -208,6 +208,13 @@ impl Participant {
             return Ok(false);
         }
 
+        assert!(
+            self.fence_of(build.attempt).is_ok(),
+            "{:?} would replace the member's data, but the fence is {:?}",
+            build.attempt,
+            self.fence
+        );
+
         // The builder has recorded where the new log starts. What it replaces was final only after the fence.
         let built = Ancestry::read(new_data.as_ref())?;
         let ancestry = Ancestry {

@@ -5,6 +5,7 @@
 //! - A member that a peer has seen before never starts empty under the same ID. It has forgotten its votes and entries,
 //!   and a majority of such members would replace the cluster with an empty one.
 //! - A missing answer does not prevent a bootstrap, because a first start needs only a majority.
+//! - A bootstrap waits for a complete round and for the backup, so that slow evidence is not taken for missing evidence.
 
 use quorate_raft::{Configuration, Index, MemberKind, NodeId};
 
@@ -84,6 +85,18 @@ impl Empty {
     }
 
     pub(super) fn decide(
+        &mut self,
+        round: &Round<'_>,
+        backup: Option<&BackupEvidence>,
+    ) -> Result<Option<Decision>, Conflict> {
+        let decision = self.weigh_evidence(round, backup)?;
+        if let Some(Decision::Start(plan)) = &decision {
+            assert_may_start_empty(plan, round, backup);
+        }
+        Ok(decision)
+    }
+
+    fn weigh_evidence(
         &mut self,
         round: &Round<'_>,
         backup: Option<&BackupEvidence>,
@@ -235,6 +248,23 @@ impl Recognition {
         let remembering = answers.iter().find(|(_, answer)| answer.was_here);
         remembering.map_or(Self::Unknown, |(peer, _)| Self::Remembered((*peer).to_owned()))
     }
+}
+
+/// Asserts the module's invariants for every path that ends in a start.
+fn assert_may_start_empty(plan: &StartPlan, round: &Round<'_>, backup: Option<&BackupEvidence>) {
+    let node = plan.node;
+    for (peer, answer) in round.introductions() {
+        let is_remembered = answer.was_here && (answer.cluster, answer.node) == (plan.cluster, Some(node));
+        assert!(
+            !is_remembered,
+            "{node} would start with an empty directory, although {peer:?} has seen it before"
+        );
+    }
+    let has_all_evidence = round.is_complete && backup.is_some();
+    assert!(
+        plan.start == Start::Join || has_all_evidence,
+        "{node} would bootstrap a cluster before its peers and its backup have answered"
+    );
 }
 
 /// Releases up to 0.2.1 do not report the end of their log.

@@ -1,4 +1,11 @@
 //! Decides about a directory that has a member's data.
+//!
+//! # Invariants
+//!
+//! - The directory starts only as the member that owns it, whatever the settings or the peers say.
+//! - Unless a peer of its cluster has a leader, it starts only after the backup has answered or failed, and with the
+//!   hold that the answer requires.
+//! - The backup's answer never replaces a conflict that was found in the directory itself.
 
 use std::io;
 use std::path::Path;
@@ -81,6 +88,12 @@ impl Used {
     }
 
     pub(super) fn on_backup(&mut self, evidence: &BackupEvidence) {
+        assert!(
+            self.conflict.is_none(),
+            "the backup's answer would release {} despite {:?}",
+            self.plan.node,
+            self.conflict
+        );
         self.conflict = evidence.successor.map(Conflict::Succeeded);
     }
 

@@ -2,6 +2,12 @@
 //!
 //! The planner prefers the least disruptive action. If the chosen history has a leader or can elect one, it continues,
 //! and only the other members rejoin it. Otherwise a new cluster is built from its newest source.
+//!
+//! # Invariants
+//!
+//! - No plan is made while a member is busy, because it may have the newest data without reporting it.
+//! - A member either rejoins with a new ID or resumes with its old one, never both.
+//! - A new cluster is built only from a restorable source, and starts above the revisions of all sources.
 
 mod histories;
 mod rebuild;
@@ -60,6 +66,10 @@ pub fn start_over(survey: &Survey, intent: &Intent) -> Result<Plan, PlanError> {
         Intent::Replace(name) => replace(survey, serving_history(survey, &histories)?, name),
         Intent::Switchover(name) => sites::switchover(survey, serving_history(survey, &histories)?, name),
     }?;
+    assert!(
+        plan.rejoining.is_disjoint(&plan.resuming),
+        "a member would both keep and give up its ID: {plan:?}"
+    );
     plan.intent = intent.clone();
     if let Action::Rebuild(rebuild) = &mut plan.action {
         rebuild.ancestry.intent = repetition::digest(survey, intent);
