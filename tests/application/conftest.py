@@ -32,7 +32,7 @@ class Service:
 
     def start(self, *nodes):
         for node in nodes:
-            command = [*node.wrapper, str(self.cluster.binary), "start", *self.flags(node)]
+            command = [*node.wrapper, str(self.cluster.binary), "start", *self.flags(node), *node.flags]
             node.spawn(command, {}, cwd=node.folder)
 
     def flags(self, node):

@@ -67,6 +67,7 @@ def test_members_without_a_backup_never_start_empty_again(service):
     service.start(a, b, c)
     service.wait_until_waiting(a, b, c)
     assert all("will not bootstrap an empty cluster" in node.log() for node in nodes)
+    assert "recover" in service.status(a)["next_step"]
     assert "--source PATH" in service.operate(a, "recover", "--yes", code=1)
 
     assert "Recovered from saved" in service.operate(a, "recover", "--source", "saved", "--yes")
@@ -145,9 +146,22 @@ def test_root_recovers_on_behalf_of_the_members_user(service):
     service.cluster.binary = shutil.copy(service.cluster.binary, service.cluster.folder)
     for path in [a.folder, *a.folder.rglob("*")]:
         os.chown(path, nobody, nobody)
+    # A mounted volume often belongs to root, and is writable through its group.
+    os.chown(a.data, 0, nobody)
+    a.data.chmod(0o2775)
     service.operate(a, "recover", "--yes")
     assert {path.stat().st_uid for path in a.data.rglob("*")} == {nobody}
 
     a.wrapper = [shutil.which("setpriv"), f"--reuid={nobody}", f"--regid={nobody}", "--clear-groups"]
     service.start(a)
     assert service.add(a, 0) == 500
+
+
+def test_replacement_machines_are_not_told_to_wait_for_a_bootstrap(service):
+    a, _, _ = nodes = service.create(backup=False)
+    for node in nodes:
+        node.destroy()
+        (node.folder / f"cluster.conf.{node.name}.state").unlink(missing_ok=True)
+        node.flags = ["--initial-cluster-state", "existing"]
+    service.start(*nodes)
+    assert "recover" in service.wait_until_waiting(*nodes)["next_step"]

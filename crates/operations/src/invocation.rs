@@ -33,9 +33,19 @@ impl Invocation {
         if program == SERVER {
             return text.to_owned();
         }
-        let mut text = text.replace("`quorate::recovery`", "`quorate recover`");
-        for command in ["recover", "status", "backup"] {
-            text = text.replace(&format!("`{SERVER} {command}"), &format!("`{program} {command}"));
+        let mut text = text.to_owned();
+        for synonym in ["`quorate::recovery`", "the application's `recover` command"] {
+            text = text.replace(synonym, "`quorate recover`");
+        }
+        for (command, flags) in [
+            ("recover", " --name NAME"),
+            ("status", " --name NAME"),
+            ("backup", ""),
+        ] {
+            text = text.replace(
+                &format!("`{SERVER} {command}"),
+                &format!("`{program} {command}{flags}"),
+            );
         }
         text
     }

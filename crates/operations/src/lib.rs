@@ -23,7 +23,7 @@
 //!
 //! See [Operating a service](https://github.com/quorate/quorate/blob/main/docs/4-library/operating.md).
 
-// `application` is the public face. `status`, `recover` and `backup` are the commands that it shares with `quorate-cli`.
+// `application` is the public API. `status`, `recover` and `backup` are the commands that it shares with `quorate-cli`.
 // The hidden items are for that crate, and may change in any release.
 
 #[doc(hidden)]

@@ -76,7 +76,7 @@ impl Host {
     /// The call or command that completes an interrupted recovery.
     pub(crate) fn complete_recovery(self) -> &'static str {
         match self {
-            Self::Library => "`quorate::recovery`",
+            Self::Library => "the application's `recover` command",
             Self::Server => "`quorate recover`",
         }
     }
@@ -85,7 +85,7 @@ impl Host {
     #[must_use]
     pub fn specialize(self, message: &str) -> String {
         let advice = match self {
-            Self::Library => "use `quorate::recovery`",
+            Self::Library => "run the application's `recover` command",
             Self::Server => "run `quorate recover`",
         };
         message.replace(RUN_RECOVERY, advice)

@@ -484,6 +484,13 @@ impl<M: Machine> Replica<M> {
         *self.shared.is_held.borrow()
     }
 
+    /// The ID of the node's cluster. In a managed cluster, this is the random one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cluster(&self) -> crate::config::ClusterId {
+        self.shared.cluster
+    }
+
     /// The data directory that this node has locked, wherever its path leads.
     #[doc(hidden)]
     #[must_use]

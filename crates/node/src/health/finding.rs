@@ -314,9 +314,9 @@ causes! {
          If the client should no longer have access, revoke its certificate.";
     /// The member has started with older data than the continuous backup has, and no member with newer data is running.
     BehindBackup = "behind_backup",
-        "Start any stopped members. If their data is lost, or all members were restored from older copies, restore the backup \
-         with `quorate::recovery`, or with `Config::restore_archive` in an unmanaged cluster. To discard the newer \
-         writes instead, restart the members with a new backup location.",
+        "Start any stopped members. If their data is lost, or all members were restored from older copies, restore the \
+         backup with `quorate::recovery`, or with `Config::restore_archive` in an unmanaged cluster. To discard the \
+         newer writes instead, restart the members with a new backup location.",
         server: "Start any stopped members. If their data is lost, or all members were restored from older copies, run \
          `quorate recover`. To discard the newer writes instead, restart the members with a new backup location.";
 }

@@ -380,11 +380,21 @@ impl From<WireDiskSpace> for DiskSpace {
     }
 }
 
+/// Removes control characters, and shortens a long text at a word boundary.
 pub(super) fn printable(text: &str) -> String {
-    let characters = text.chars().filter(|character| !character.is_control());
-    characters.take(MAX_DETAIL_CHARACTERS).collect()
+    let mut text = text.replace(char::is_control, "");
+    if text.chars().count() > MAX_DETAIL_CHARACTERS {
+        text = text
+            .chars()
+            .take(MAX_DETAIL_CHARACTERS - ELLIPSIS.len())
+            .collect();
+        text.truncate(text.rfind(' ').unwrap_or(text.len()));
+        text.push_str(ELLIPSIS);
+    }
+    text
 }
 
+const ELLIPSIS: &str = "...";
 const VERSION: u8 = 1;
 const MAX_BYTES: usize = 4000;
 /// Three lists of this length fit into a report.

@@ -33,6 +33,9 @@ pub struct MemberFlags {
     /// Data directory of the member. Defaults to NAME.PROGRAM in the working directory
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
+    /// Accept data whose state has diverged. With start, this replaces the member's state with that of the majority
+    #[arg(long)]
+    pub reconcile: bool,
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -51,9 +54,6 @@ pub(super) struct StartFlags {
     /// With existing, this member never bootstraps an empty cluster. Use it on a replacement machine
     #[arg(long, value_enum, value_name = "STATE", default_value = "new")]
     pub(super) initial_cluster_state: ClusterState,
-    /// Repair a state that has diverged, by copying that of the majority. This discards the member's own state
-    #[arg(long)]
-    pub(super) reconcile: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -147,6 +147,7 @@ impl MemberFlags {
             name: name.into(),
             cluster_file: FILE_NAME.into(),
             data_dir: None,
+            reconcile: false,
         }
     }
 
@@ -158,6 +159,7 @@ impl MemberFlags {
             words.push(flag("--cluster-file", &self.cluster_file));
         }
         words.extend(self.data_dir.iter().map(|path| flag("--data-dir", path)));
+        words.extend(self.reconcile.then(|| "--reconcile".to_owned()));
         words
     }
 }

@@ -1,7 +1,6 @@
 //! Runs an application's commands.
 
 use super::arguments::{BackupAction, BackupFlags, ClusterState, Operation, SnapshotAction, StartFlags};
-use super::member::backup_of;
 use super::requests::{self, Job, saved};
 use super::{Application, BoxError, Member, MemberFlags, init};
 use crate::cluster_file::{ClusterFile, join_address};
@@ -13,9 +12,10 @@ use crate::{backup, recover, status};
 use anyhow::{Context, ensure};
 use quorate::archive::ArchiveConfig;
 use quorate::config::Start;
+use quorate::storage::identity;
 use quorate::{Machine, Replica};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 pub(super) async fn start<M: Machine>(
@@ -26,8 +26,11 @@ pub(super) async fn start<M: Machine>(
     let mut member = application.member(&flags.member)?;
     if flags.initial_cluster_state == ClusterState::Existing {
         member.config.start = Start::Join;
+        // `status` cannot see this flag. Without the marker, it would advise waiting for a bootstrap.
+        if let Err(error) = member.file.update_marker() {
+            tracing::warn!("failed to record that the cluster exists: {error:#}");
+        }
     }
-    member.config.reconciles |= flags.reconcile;
     member.serve(serve).await?;
     Ok(ExitCode::SUCCESS)
 }
@@ -61,10 +64,10 @@ async fn operate<M: Machine>(application: &Application<M>, operation: Operation)
             return Ok(recover::run(*options, find(&member)).await);
         }
         Operation::Backup(BackupAction::List(flags)) => {
-            backup::list(&open_backup(&flags)?, flags.output).await?
+            backup::list(&open_backup(application, &flags)?, flags.output).await?
         }
         Operation::Backup(BackupAction::Verify { backup, limits }) => {
-            backup::verify(&open_backup(&backup)?, &limits, backup.output).await?;
+            backup::verify(&open_backup(application, &backup)?, &limits, backup.output).await?;
         }
         Operation::Snapshot(SnapshotAction::Save { file, member }) => {
             save_snapshot(&find(&member)?, &file).await?
@@ -86,6 +89,12 @@ fn find_member<M: Machine>(application: &Application<M>, flags: &MemberFlags) ->
             data_dir.display()
         )
     })?;
+    // The directory may be a mount point that belongs to root, whereas the member has created these files. Their
+    // metadata is read without following a link.
+    let mut created = [identity::FILE, LOCK_FILE].into_iter();
+    let metadata = created
+        .find_map(|name| data_dir.join(name).symlink_metadata().ok())
+        .unwrap_or(metadata);
     privileges::act_as(Owner {
         user: metadata.uid(),
         group: metadata.gid(),
@@ -107,10 +116,14 @@ async fn show_status<M: Machine>(member: &Member<M>, options: &status::Options) 
     status::print(evidence, options)
 }
 
-fn open_backup(flags: &BackupFlags) -> anyhow::Result<ArchiveConfig> {
+fn open_backup<M: Machine>(
+    application: &Application<M>,
+    flags: &BackupFlags,
+) -> anyhow::Result<ArchiveConfig> {
     show_warnings();
     let path = &flags.cluster_file;
-    backup_of(&ClusterFile::read(path)?, path)?.with_context(|| {
+    let config = application.config(&ClusterFile::read(path)?, path, PathBuf::new())?;
+    config.archive.with_context(|| {
         format!(
             "the cluster has no continuous backup; set backup-url in {}, and restart the members",
             path.display()
@@ -119,10 +132,14 @@ fn open_backup(flags: &BackupFlags) -> anyhow::Result<ArchiveConfig> {
 }
 
 async fn save_snapshot<M: Machine>(member: &Member<M>, file: &Path) -> anyhow::Result<()> {
+    ensure!(
+        !member.is_listed_as_witness(),
+        "a witness stores no data; run this command on another member's machine"
+    );
     let file = std::path::absolute(file)?;
     ensure!(
         !file.exists() || (file.is_file() && quorate::backup::verify(&file).is_ok()),
-        "{} exists, and is not an intact snapshot file; delete it, or choose another path",
+        "{} exists, and is not an intact snapshot file, so it is not overwritten; choose another path",
         file.display()
     );
     ensure!(
@@ -132,7 +149,10 @@ async fn save_snapshot<M: Machine>(member: &Member<M>, file: &Path) -> anyhow::R
     if quorate::storage::is_locked(&member.config.data_dir) {
         return run_job(member, Job::SaveSnapshot(file)).await;
     }
-    let backup = member.config.machine::<0, M>((member.machine)()).backup(&file)?;
+    let backup = member
+        .config
+        .machine::<0, M>(member.machine.create())
+        .backup(&file)?;
     output::print(&format!(
         "{}\nThe member is stopped, so the snapshot may lack the cluster's latest writes.\n",
         saved(&file, &backup)
@@ -144,3 +164,6 @@ async fn run_job<M: Machine>(member: &Member<M>, job: Job) -> anyhow::Result<()>
     let message = requests::run(&member.local_member(), &address, job).await?;
     output::print(&format!("{message}\n"))
 }
+
+/// A member that is waiting with an empty data directory has only this file.
+const LOCK_FILE: &str = "LOCK";

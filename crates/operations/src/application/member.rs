@@ -1,22 +1,20 @@
 //! Runs an application's member from a cluster file.
 
-use super::{Application, BoxError, Error, MemberFlags, requests};
+use super::{Application, BoxError, Error, Factory, MemberFlags, requests};
 use crate::Invocation;
 use crate::cluster_file::member_file::{MemberFile, Phase};
 use crate::cluster_file::{ClusterFile, client_port, join_address};
 use anyhow::Context;
-use quorate::archive::ArchiveConfig;
 use quorate::config::Start;
 use quorate::managed::Managed;
-use quorate::{Config, Machine, Replica, Stopped};
+use quorate::{Config, Machine, MemberKind, Replica, Stopped};
 use std::convert::Infallible;
-use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 
 /// The member on this machine, whether or not it is running. [`Application::member`] returns one.
 pub struct Member<M> {
-    pub(super) machine: Arc<dyn Fn() -> M + Send + Sync>,
+    pub(super) machine: Factory<M>,
     pub(super) managed: Managed,
     pub(super) config: Config,
     pub(super) file: MemberFile,
@@ -31,12 +29,8 @@ impl<M: Machine> Member<M> {
         let data_dir = flags.data_dir.clone().unwrap_or_else(default_dir);
         let data_dir = std::path::absolute(data_dir).context("invalid data directory")?;
 
-        let mut config = Config::new(0)
-            .cluster_name(&application.name)
-            .data_dir(data_dir)
-            .cluster_secret(path);
-        config.archive = backup_of(&contents, path)?;
-        let mut config = (application.configure)(config);
+        let mut config = application.config(&contents, path, data_dir)?;
+        config.reconciles |= flags.reconcile;
         let file = MemberFile::new(path, contents, &flags.name, &config.data_dir)?;
         // The member list cannot supply the address of a member that is being removed.
         config
@@ -46,7 +40,7 @@ impl<M: Machine> Member<M> {
             .with_context(|| format!("cannot use cluster file {}", path.display()))?;
 
         Ok(Self {
-            machine: Arc::clone(&application.machine),
+            machine: application.machine.clone(),
             managed: file.member_list()?,
             config,
             file,
@@ -75,6 +69,12 @@ impl<M: Machine> Member<M> {
         &self.config
     }
 
+    /// Returns the reason why the member has no node yet, and how to resolve it, or `None` if nothing blocks its start.
+    #[must_use]
+    pub fn waiting(&self) -> Option<Arc<str>> {
+        self.managed.waiting()
+    }
+
     /// Initializes a new cluster with the contents of `machine`, under the rules of [`Managed::bootstrap`]. Blocks.
     ///
     /// # Errors
@@ -96,6 +96,18 @@ impl<M: Machine> Member<M> {
     /// Fails if a node cannot start, if it stops for a reason that needs an operator, or if `serve` fails.
     pub async fn serve(
         &self,
+        serve: impl AsyncFnMut(Replica<M>, &Self) -> Result<(), BoxError>,
+    ) -> Result<(), Error> {
+        self.serve_until(quorate::termination(), serve).await
+    }
+
+    /// Like [`Self::serve`], but installs no signal handlers, and shuts the member down when `termination` completes.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Self::serve`].
+    pub async fn serve_until(
+        &self,
+        termination: impl Future<Output = ()>,
         mut serve: impl AsyncFnMut(Replica<M>, &Self) -> Result<(), BoxError>,
     ) -> Result<(), Error> {
         let mut config = self.config.clone();
@@ -103,27 +115,27 @@ impl<M: Machine> Member<M> {
             .file
             .effective_start(config.start)
             .map_err(Error::of_cluster_file)?;
-        // One future for all nodes, so that no signal is missed between two of them.
-        let mut termination = pin!(quorate::termination());
+        let mut termination = pin!(termination);
         loop {
-            let machine = Arc::clone(&self.machine);
+            let machine = self.machine.clone();
             let node = tokio::select! {
                 biased;
                 () = &mut termination => return Ok(()),
-                node = self.managed.start(&config, move || machine()) => node?,
+                node = self.managed.start(&config, move || machine.create()) => node?,
                 never = self.file.follow(Phase::Starting) => match never {},
             };
 
+            let mut is_terminating = false;
+            let shutdown = async {
+                (&mut termination).await;
+                is_terminating = true;
+                node.shutdown().await
+            };
             let stopped = tokio::select! {
                 // A stopped node also makes `serve` fail, which must not hide the reason.
                 biased;
                 stopped = node.closed() => stopped,
-                () = &mut termination => {
-                    return match node.shutdown().await {
-                        stopped if stopped == Stopped::Shutdown || self.managed.comes_back(&stopped) => Ok(()),
-                        stopped => Err(stopped.into()),
-                    };
-                }
+                stopped = shutdown => stopped,
                 never = requests::answer(&node) => match never {},
                 never = self.follow_node(&node, &mut config.start) => match never {},
                 error = self.serve_node(&node, &mut serve) => {
@@ -131,13 +143,20 @@ impl<M: Machine> Member<M> {
                     return Err(Error::Serve(error));
                 }
             };
-            if stopped == Stopped::Shutdown {
-                return Ok(());
-            }
-            if !self.managed.comes_back(&stopped) {
+            if stopped != Stopped::Shutdown && !self.managed.comes_back(&stopped) {
                 return Err(stopped.into());
             }
+            if stopped == Stopped::Shutdown || is_terminating {
+                return Ok(());
+            }
         }
+    }
+
+    pub(super) fn is_listed_as_witness(&self) -> bool {
+        let wanted = self.managed.wanted();
+        wanted
+            .named(self.name())
+            .is_some_and(|own| own.kind == MemberKind::Witness)
     }
 
     /// Completes only if `serve` fails while the node is running.
@@ -146,11 +165,13 @@ impl<M: Machine> Member<M> {
         node: &Replica<M>,
         serve: &mut impl AsyncFnMut(Replica<M>, &Self) -> Result<(), BoxError>,
     ) -> BoxError {
-        let is_witness = self
-            .file
-            .file
-            .member(self.name())
-            .is_some_and(|own| own.is_witness);
+        // The list may have changed since the node joined, but a joining node does not know its own kind yet.
+        let status = node.watch_status().borrow().clone();
+        let is_witness = if status.configuration.is_member(status.id) {
+            status.configuration.kind(status.id) == MemberKind::Witness
+        } else {
+            self.is_listed_as_witness()
+        };
         if !is_witness
             && let Err(error) = serve(node.clone(), self).await
             && node.failure().is_none()
@@ -172,14 +193,4 @@ impl<M: Machine> Member<M> {
         *start = Start::Join;
         self.file.follow(Phase::Joined).await
     }
-}
-
-/// Returns the continuous backup of the cluster file at `path`, which also has its key.
-pub(super) fn backup_of(file: &ClusterFile, path: &Path) -> anyhow::Result<Option<ArchiveConfig>> {
-    let Some(url) = &file.settings.backup_url else {
-        return Ok(None);
-    };
-    let archive =
-        ArchiveConfig::new(url).with_context(|| format!("invalid backup-url in {}", path.display()))?;
-    Ok(Some(archive.key_file(path)))
 }

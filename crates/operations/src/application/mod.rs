@@ -11,19 +11,26 @@ pub use arguments::{Command, MemberFlags};
 pub use member::Member;
 
 use crate::Invocation;
+use crate::cluster_file::ClusterFile;
 use crate::terminal::describe;
 use crate::terminal::output::{self, StdoutClosed};
+use anyhow::Context;
 use arguments::Action;
+use quorate::archive::ArchiveConfig;
 use quorate::{Config, Machine, Replica, StartError, Stopped};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
 /// An application that replicates the state machine `M`.
 pub struct Application<M> {
     name: String,
-    machine: Arc<dyn Fn() -> M + Send + Sync>,
+    machine: Factory<M>,
     configure: Arc<dyn Fn(Config) -> Config + Send + Sync>,
 }
+
+/// Creates the state machine. With the bare trait object, the compiler cannot prove that a member's future is `Send`.
+struct Factory<M>(Arc<dyn Fn() -> M + Send + Sync>);
 
 /// The error of an application's own code.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -60,7 +67,7 @@ impl<M: Machine> Application<M> {
     pub fn new(name: impl Into<String>, machine: impl Fn() -> M + Send + Sync + 'static) -> Self {
         Self {
             name: name.into(),
-            machine: Arc::new(machine),
+            machine: Factory(Arc::new(machine)),
             configure: Arc::new(|config| config),
         }
     }
@@ -79,6 +86,20 @@ impl<M: Machine> Application<M> {
     /// Fails if the file is unreadable or invalid, or does not list the member.
     pub fn member(&self, flags: &MemberFlags) -> Result<Member<M>, Error> {
         Member::open(self, flags).map_err(Error::of_cluster_file)
+    }
+
+    /// Returns the settings that follow from the cluster file at `path`, which also has the backup's key.
+    fn config(&self, file: &ClusterFile, path: &Path, data_dir: PathBuf) -> anyhow::Result<Config> {
+        let mut config = Config::new(0)
+            .cluster_name(&self.name)
+            .data_dir(data_dir)
+            .cluster_secret(path);
+        if let Some(url) = &file.settings.backup_url {
+            let archive = ArchiveConfig::new(url)
+                .with_context(|| format!("invalid backup-url in {}", path.display()))?;
+            config = config.archive(archive.key_file(path));
+        }
+        Ok((self.configure)(config))
     }
 
     /// Runs a command, prints its result or error, and returns the exit code for `main`.
@@ -112,9 +133,21 @@ impl<M> Clone for Application<M> {
     fn clone(&self) -> Self {
         Self {
             name: self.name.clone(),
-            machine: Arc::clone(&self.machine),
+            machine: self.machine.clone(),
             configure: Arc::clone(&self.configure),
         }
+    }
+}
+
+impl<M> Factory<M> {
+    fn create(&self) -> M {
+        (self.0)()
+    }
+}
+
+impl<M> Clone for Factory<M> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
     }
 }
 

@@ -12,7 +12,6 @@ use quorate::config::ClusterId;
 use quorate::managed::Rebuilder;
 use quorate::recovery::{Data, ExecuteOptions, LocalMember, LogSummary, Survey};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 impl<M: Machine> Program for Member<M> {
@@ -68,8 +67,8 @@ impl<M: Machine> Program for Member<M> {
 
 impl<M: Machine> Member<M> {
     fn rebuilder(&self) -> anyhow::Result<Rebuilder<M>> {
-        let machine = Arc::clone(&self.machine);
-        Ok(self.managed.rebuilder(&self.config, move || machine())?)
+        let machine = self.machine.clone();
+        Ok(self.managed.rebuilder(&self.config, move || machine.create())?)
     }
 }
 

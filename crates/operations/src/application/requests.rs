@@ -46,7 +46,7 @@ pub(super) async fn run(member: &LocalMember, address: &str, job: Job) -> anyhow
     loop {
         let answer = member.query(address, JOB_RESULT, id.clone()).await;
         let answer =
-            answer.context("lost contact with the member, so the outcome is unknown; repeat the command")?;
+            answer.context("lost contact with the member, so the outcome is unknown; retry the command")?;
         if let Some(result) = serde_json::from_slice::<Option<JobResult>>(&answer)? {
             return result.map_err(|error| anyhow!(error));
         }
@@ -82,7 +82,7 @@ pub(super) async fn answer<M: Machine>(node: &Replica<M>) -> Infallible {
                 continue;
             }
         };
-        // The command may have given up.
+        // The command may have timed out.
         let _ = request.reply.send(response);
     }
 }
@@ -190,7 +190,10 @@ async fn view<M: Machine>(node: &Replica<M>) -> View {
     };
     let certificates = node.certificate_expiry().into_iter();
     View {
-        verdict: Verdict::new(&node.health(), &raft, name, advice),
+        verdict: Verdict {
+            cluster_id: Some(node.cluster().to_string()),
+            ..Verdict::new(&node.health(), &raft, name, advice)
+        },
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         has_quorum,
         replication: Replication::of_members(&raft),

@@ -3,7 +3,7 @@
 use super::Restorer;
 use super::sources::{BackupLocation, LocalCopy, Sources};
 use crate::privileges::read_as_operator;
-use crate::terminal::interruptible;
+use crate::terminal::{interruptible, output};
 use anyhow::{Context, anyhow};
 use quorate::archive::{ArchiveError, Goal, Point, planned_end};
 use quorate::recovery::{Rebuild, RestoreDirectory, SourceId};
@@ -63,9 +63,11 @@ impl Input {
                 let Some(cause @ (ArchiveError::Broken { .. } | ArchiveError::Damaged(_))) = error.downcast_ref() else {
                     return Err(error);
                 };
-                goal.moment = planned_end(cause, rebuild).ok_or_else(|| {
+                let (end, warning) = planned_end(cause, rebuild).ok_or_else(|| {
                     anyhow!("{error}. Use --revision to restore an earlier state, or --ignore-backup to use the other sources")
                 })?;
+                output::print_error(&format!("warning: {warning}"));
+                goal.moment = end;
                 replay(&backup, goal)
             }),
             Self::Copy(LocalCopy::Directory(from)) => read_as_operator(|| restorer.directory(&from)).map(|()| None),

@@ -135,25 +135,29 @@ impl ArchiveConfig {
             config.restore_watched(self, goal, rebuild.highest_revision, &machine, watch)
         };
         let restored = match restore(Moment::Latest) {
-            Err(BackupError::Archive(error)) => restore(planned_end(&error, rebuild).ok_or(error)?),
+            Err(BackupError::Archive(error)) => {
+                let (end, warning) = planned_end(&error, rebuild).ok_or(error)?;
+                tracing::warn!("{warning}");
+                restore(end)
+            }
             restored => restored,
         };
         restored.map(drop)
     }
 }
 
-/// Returns the last readable state, if `error` is a break in the backup that the plan's survey has seen too. The plan
-/// has then promised nothing beyond it.
+/// Returns the last readable state and a warning, if `error` is a break in the backup that the plan's survey has seen
+/// too. The plan has then promised nothing beyond it.
 #[must_use]
-pub fn planned_end(error: &ArchiveError, rebuild: &Rebuild) -> Option<Moment> {
+pub fn planned_end(error: &ArchiveError, rebuild: &Rebuild) -> Option<(Moment, String)> {
     let ArchiveError::Broken { damage, reached } = error else {
         return None;
     };
     if reached.revision < rebuild.source.data.revision? {
         return None;
     }
-    tracing::warn!("backup object {damage}, so any writes after {reached} are lost");
-    Some(Moment::Revision(reached.revision))
+    let warning = format!("backup object {damage}, so any writes after {reached} are lost");
+    Some((Moment::Revision(reached.revision), warning))
 }
 
 /// The working directory of a restore, which is deleted on drop. It is private, because it holds decrypted data.

@@ -8,8 +8,8 @@ use std::path::Path;
 
 use futures::future::join_all;
 
-use self::Incident::{Emptied, Foreign, RolledBack};
-use self::Outcome::{Continues, Undetected, Withheld};
+use self::Incident::{Emptied, Foreign, Restored, RolledBack};
+use self::Outcome::{Continues, Excluded, Undetected, Withheld};
 use crate::harness::{Deployment, EntryPoint, retry};
 
 /// What happens to the directories of the first members.
@@ -19,6 +19,8 @@ enum Incident {
     RolledBack(usize),
     /// The first member gets the directory of a member of another cluster.
     Foreign,
+    /// An old copy is restored on the first member, as a new cluster.
+    Restored,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +29,8 @@ enum Outcome {
     Continues,
     /// No read succeeds, and each affected member gives a reason that contains one of these texts.
     Withheld(&'static [&'static str]),
+    /// The affected members behave as with `Withheld`, and the others serve the current value.
+    Excluded(&'static [&'static str]),
     /// There is no evidence, so the members serve this value. The manual's guarantees list these cases.
     Undetected(u64),
 }
@@ -52,6 +56,9 @@ const REMEMBERED: &[&str] = &[
 const OUTDATED: &[&str] = &["older copy", "outdated", "stale"];
 const HAS_BACKUP: &[&str] = &["the continuous backup contains", "a backup exists"];
 const UNANSWERED: &[&str] = &["no response from"];
+const NEW_CLUSTER: &[&str] = &["as a new cluster, but"];
+/// A cluster file's marker makes a member wait for an existing cluster.
+const HAS_JOINED: &[&str] = &["is waiting to join the cluster"];
 const BEHIND: &[&str] = &["behind_backup"];
 
 const fn case(incident: Incident, with_backup: Outcome, without_backup: Outcome) -> Case {
@@ -64,7 +71,7 @@ const fn case(incident: Incident, with_backup: Outcome, without_backup: Outcome)
     }
 }
 
-const CASES: [Case; 9] = [
+const CASES: [Case; 10] = [
     case(Emptied(1), Continues, Continues),
     case(Emptied(2), Withheld(REMEMBERED), Withheld(REMEMBERED)),
     case(Emptied(3), Withheld(HAS_BACKUP), Undetected(0)),
@@ -72,6 +79,7 @@ const CASES: [Case; 9] = [
     case(RolledBack(2), Withheld(OUTDATED), Withheld(OUTDATED)),
     case(RolledBack(3), Withheld(BEHIND), Undetected(OLD)),
     case(Foreign, Continues, Continues),
+    case(Restored, Excluded(NEW_CLUSTER), Excluded(NEW_CLUSTER)),
     Case {
         is_partitioned: true,
         managed_without_backup: Some(Withheld(UNANSWERED)),
@@ -107,8 +115,12 @@ async fn managed_library_serves_no_contradicted_data() {
     run_cases(EntryPoint::ManagedLibrary).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_file_serves_no_contradicted_data() {
+    run_cases(EntryPoint::ClusterFile).await;
+}
+
 async fn run_cases(entry_point: EntryPoint) {
-    let is_managed = matches!(entry_point, EntryPoint::MembersFile | EntryPoint::ManagedLibrary);
     let (mut with_backup, mut without_backup) = tokio::join!(
         history(Deployment::new(entry_point).with_backup()),
         history(Deployment::new(entry_point))
@@ -118,18 +130,25 @@ async fn run_cases(entry_point: EntryPoint) {
     let pairs = foreign.into_iter().zip([&mut with_backup, &mut without_backup]);
     join_all(pairs.map(async |(foreign, deployment)| {
         for case in CASES {
-            let outcome = if deployment.backup.is_some() {
-                case.with_backup
-            } else {
-                let managed = case.managed_without_backup.filter(|_| is_managed);
-                managed.unwrap_or(case.without_backup)
-            };
+            let outcome = expected_outcome(case, entry_point, deployment);
             strike(deployment, case.incident, &foreign);
             check(deployment, case, outcome).await;
             deployment.stop_all().await;
         }
     }))
     .await;
+}
+
+fn expected_outcome(case: Case, entry_point: EntryPoint, deployment: &Deployment) -> Outcome {
+    if deployment.backup.is_some() {
+        return case.with_backup;
+    }
+    let managed = case.managed_without_backup.unwrap_or(case.without_backup);
+    match (entry_point, managed) {
+        (EntryPoint::EtcdFlags | EntryPoint::Library, _) => case.without_backup,
+        (EntryPoint::ClusterFile, Undetected(0)) => Withheld(HAS_JOINED),
+        (EntryPoint::MembersFile | EntryPoint::ManagedLibrary | EntryPoint::ClusterFile, _) => managed,
+    }
 }
 
 /// Writes both values, and keeps copies of the stopped members and of the backup for all cases.
@@ -143,6 +162,7 @@ async fn history(mut deployment: Deployment) -> Deployment {
             replace(&copy, Some(&deployment.data_dir(member)));
         }
     }
+    deployment.restore(&deployment.path("old-0"), &deployment.path("restored"));
     if deployment.backup.is_some() {
         replace(
             &deployment.path("current-backup"),
@@ -158,7 +178,10 @@ fn strike(deployment: &Deployment, incident: Incident, foreign: &Path) {
             Emptied(count) if member < count => None,
             RolledBack(count) if member < count => Some(deployment.path(&format!("old-{member}"))),
             Foreign if member == 0 => Some(foreign.to_owned()),
-            Emptied(_) | RolledBack(_) | Foreign => Some(deployment.path(&format!("current-{member}"))),
+            Restored if member == 0 => Some(deployment.path("restored")),
+            Emptied(_) | RolledBack(_) | Foreign | Restored => {
+                Some(deployment.path(&format!("current-{member}")))
+            }
         };
         replace(&deployment.data_dir(member), source.as_deref());
     }
@@ -173,7 +196,7 @@ fn strike(deployment: &Deployment, incident: Incident, foreign: &Path) {
 async fn check(deployment: &mut Deployment, case: Case, outcome: Outcome) {
     let affected = match case.incident {
         Emptied(count) | RolledBack(count) => count,
-        Foreign => 1,
+        Foreign | Restored => 1,
     };
     // The intact members start first, because only a running peer is evidence.
     let running = if case.is_partitioned { 2 } else { 3 };
@@ -192,7 +215,7 @@ async fn check(deployment: &mut Deployment, case: Case, outcome: Outcome) {
     let expected = match outcome {
         Continues => Some(CURRENT),
         Undetected(value) => Some(value),
-        Withheld(_) => None,
+        Withheld(_) | Excluded(_) => None,
     };
     let read_until_success = |member| async move {
         loop {
@@ -202,10 +225,12 @@ async fn check(deployment: &mut Deployment, case: Case, outcome: Outcome) {
             }
         }
     };
+    let is_excluded = matches!(outcome, Excluded(_));
+    let readers = if is_excluded { affected } else { running };
     let first_read =
-        futures::future::select_all((0..running).map(|member| Box::pin(read_until_success(member))));
+        futures::future::select_all((0..readers).map(|member| Box::pin(read_until_success(member))));
     let objections = retry(async || {
-        let Withheld(reasons) = outcome else {
+        let (Withheld(reasons) | Excluded(reasons)) = outcome else {
             return Err(format!("{name}: no read has succeeded"));
         };
         for member in 0..affected {
@@ -219,6 +244,13 @@ async fn check(deployment: &mut Deployment, case: Case, outcome: Outcome) {
     tokio::select! {
         (value, member, _) = first_read => assert_eq!(Some(value), expected, "{name}: read from member {member}"),
         () = objections => {}
+    }
+    if is_excluded {
+        assert_eq!(
+            retry(async || deployment.read(2).await.ok_or("no read")).await,
+            CURRENT,
+            "{name}"
+        );
     }
 }
 

@@ -116,3 +116,10 @@ proptest! {
         prop_assert!(!cluster.at(2).verdict.to_string().contains('\n'));
     }
 }
+
+#[test]
+fn long_detail_is_shortened_at_a_word_boundary() {
+    let shortened = crate::health::report::printable(&"détail ".repeat(100));
+    assert_eq!(shortened, ["détail"; 42].join(" ") + "...");
+    assert_eq!(crate::health::report::printable(&shortened), shortened);
+}

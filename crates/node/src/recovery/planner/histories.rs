@@ -209,8 +209,9 @@ impl History {
     }
 
     fn is_obsoleted_by(&self, other: &Self, survey: &Survey) -> bool {
-        // A cluster with a leader can accept a write at any time. And a history without usable data replaces nothing.
-        if self.is_serving(survey) || other.newest().is_empty() {
+        // A cluster with a leader can accept a write at any time. And a history without usable data, such as a witness's
+        // log, replaces none that has some.
+        if self.is_serving(survey) || (other.newest().is_empty() && !self.newest().is_empty()) {
             return false;
         }
         let is_in_use = survey

@@ -135,3 +135,20 @@ fn rollback() -> Intent {
 }
 
 const ALL_FENCED: &str = "a 111| fenced, b 111| fenced, c 111| fenced, backup 11|";
+
+#[test]
+fn old_and_new_log_of_a_witness_are_no_split_brain() {
+    let mut survey = survey("a, b, c 1112| new leaderless");
+    let witness = survey.reports.get_mut("c").unwrap();
+    witness.data.insert(Slot::SetAside(1), data_with_log("c", "111|"));
+    for data in witness.data.values_mut() {
+        let (node, members) = data.membership.as_mut().unwrap();
+        let info = quorate_raft::MemberInfo {
+            kind: MemberKind::Witness,
+            ..members.info(*node).clone()
+        };
+        *members = members.clone().with_info([(*node, info)]).unwrap();
+    }
+
+    assert_eq!(plan(&survey, &Intent::Repair), Err(PlanError::NoSource));
+}

@@ -1,14 +1,16 @@
 //! A counter on three members, behind one interface for all ways to start them.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use quorate::archive::ArchiveConfig;
 use quorate::health::Cause;
 use quorate::managed::Managed;
-use quorate::{Config, ReplicaOf, StateMachine, Typed};
-use quorate_server::{InitialCluster, ServerConfig, ServerProcess, StartOptions, Url};
+use quorate::{ClusterSecret, Config, PeerCredentials, PeerTls, ReplicaOf, StateMachine, Typed};
+use quorate_operations::cluster_file::{ClusterFile, FILE_NAME, Settings, parse_members};
+use quorate_operations::{Application, Member, MemberFlags};
+use quorate_server::{AccessRule, InitialCluster, ServerConfig, ServerProcess, StartOptions, Url};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -16,20 +18,22 @@ use tokio::task::JoinHandle;
 use super::{Client, Scratch, free_ports, own_host, put, range, retry, text};
 use crate::http::{ask, request};
 
-/// A way to start a member. A cluster file is a members file with TLS and backup settings.
+/// A way to start a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryPoint {
     EtcdFlags,
     MembersFile,
     Library,
     ManagedLibrary,
+    /// An application with a cluster file. The server applies that file with the same code.
+    ClusterFile,
 }
 
 /// The members `m0` to `m2`, which store one number.
 pub(crate) struct Deployment {
     entry_point: EntryPoint,
     host: String,
-    /// The peer ports, followed by the client ports.
+    /// The client port and the peer port of each member, in ascending order. A cluster file rejects adjacent peer ports.
     ports: Vec<u16>,
     pub(crate) backup: Option<ArchiveConfig>,
     processes: [Option<Process>; 3],
@@ -72,9 +76,11 @@ impl StateMachine for Register {
 impl Deployment {
     pub(crate) fn new(entry_point: EntryPoint) -> Self {
         let host = own_host();
+        let mut ports = free_ports(&host, 6);
+        ports.sort_unstable();
         let deployment = Self {
             entry_point,
-            ports: free_ports(&host, 6),
+            ports,
             host,
             backup: None,
             processes: [None, None, None],
@@ -82,14 +88,53 @@ impl Deployment {
         };
         let lines = (0..3).map(|member| format!("m{member}={}\n", deployment.peer_address(member)));
         fs::write(deployment.path("members"), lines.collect::<String>()).unwrap();
+        deployment.write_cluster_file();
         deployment
     }
 
     pub(crate) fn with_backup(mut self) -> Self {
         let directory = self.path("backup");
         fs::create_dir(&directory).unwrap();
-        self.backup = Some(ArchiveConfig::new(directory.to_str().unwrap()).unwrap());
+        let mut backup = ArchiveConfig::new(directory.to_str().unwrap()).unwrap();
+        if self.entry_point == EntryPoint::ClusterFile {
+            backup = backup.key_file(self.path(FILE_NAME));
+        }
+        self.backup = Some(backup);
+        self.write_cluster_file();
         self
+    }
+
+    fn write_cluster_file(&self) {
+        let settings = Settings {
+            backup_url: self.backup.as_ref().map(ArchiveConfig::url),
+            ..Settings::default()
+        };
+        let members = parse_members(&fs::read_to_string(self.path("members")).unwrap()).unwrap();
+        let file = ClusterFile::new(settings, members, ClusterSecret::generate().unwrap());
+        quorate_tls::replace_private_file(&self.path(FILE_NAME), &file.to_text()).unwrap();
+    }
+
+    /// Restores the stopped directory `from` as the data of the first member, in a new cluster.
+    pub(crate) fn restore(&self, from: &Path, into: &Path) {
+        if self.is_server() {
+            let member = self.server_config(0).new_cluster_in(into).unwrap();
+            return quorate_server::rebuild(from, &member, None, 0, &AccessRule::restored()).unwrap();
+        }
+        let file = self.path("restored.backup");
+        let config = self.library_config(0);
+        config
+            .clone()
+            .data_dir(from)
+            .machine(Register::default())
+            .backup(&file)
+            .unwrap();
+        if self.entry_point == EntryPoint::Library {
+            config.data_dir(into).restore(&file).unwrap();
+        } else {
+            let managed = Managed::from_file("m0", self.path("members")).unwrap();
+            let rebuilder = managed.rebuilder(&config, Typed::<Register>::default).unwrap();
+            rebuilder.restore_file(&file, into, 0).unwrap();
+        }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -117,6 +162,15 @@ impl Deployment {
                 let task = tokio::spawn(run_library(managed.clone(), config, shared, stopping));
                 (Box::new(move || managed.as_ref()?.waiting()), task)
             }
+            EntryPoint::ClusterFile => {
+                let mut flags = MemberFlags::new(format!("m{member}"));
+                flags.cluster_file = self.path(FILE_NAME);
+                flags.data_dir = Some(self.data_dir(member));
+                let application = Application::new("register", Typed::<Register>::default);
+                let member = Arc::new(application.member(&flags).unwrap());
+                let task = tokio::spawn(run_application(Arc::clone(&member), shared, stopping));
+                (Box::new(move || member.waiting()), task)
+            }
         };
         self.processes[member] = Some(Process {
             observed,
@@ -131,7 +185,10 @@ impl Deployment {
         retry(async || {
             let address = self.peer_address(member);
             let asked = [address.clone()];
-            tokio::task::spawn_blocking(move || quorate::inquire(&asked, &address))
+            let has_tls = self.entry_point == EntryPoint::ClusterFile;
+            let credentials =
+                PeerCredentials::from(has_tls.then(|| PeerTls::from_secret(self.path(FILE_NAME))));
+            tokio::task::spawn_blocking(move || credentials.inquire(&asked, &address))
                 .await
                 .unwrap()
         })
@@ -162,6 +219,9 @@ impl Deployment {
                     .ok_or("it lags")
             })
             .await;
+        }
+        for member in (0..3).filter(|_| self.entry_point == EntryPoint::ClusterFile) {
+            retry(async || self.path(&format!("{FILE_NAME}.m{member}.state")).metadata()).await;
         }
         if let Some(backup) = &self.backup {
             retry(async || {
@@ -233,13 +293,13 @@ impl Deployment {
     }
 
     fn client_address(&self, member: usize) -> std::net::SocketAddr {
-        format!("{}:{}", self.host, self.ports[3 + member])
+        format!("{}:{}", self.host, self.ports[2 * member])
             .parse()
             .unwrap()
     }
 
     fn peer_address(&self, member: usize) -> String {
-        format!("{}:{}", self.host, self.ports[member])
+        format!("{}:{}", self.host, self.ports[2 * member + 1])
     }
 
     fn library_config(&self, member: usize) -> Config {
@@ -252,22 +312,26 @@ impl Deployment {
         config
     }
 
-    fn server_process(&self, member: usize) -> ServerProcess {
+    fn server_config(&self, member: usize) -> ServerConfig {
         let url = |port: usize| Url::new(&self.host, self.ports[port]);
         let mut config = ServerConfig::new(format!("m{member}").as_str(), self.data_dir(member));
-        config.listen_peer_urls = vec![url(member)];
-        config.initial_advertise_peer_urls = vec![url(member)];
-        config.listen_client_urls = vec![url(3 + member)];
+        config.listen_peer_urls = vec![url(2 * member + 1)];
+        config.initial_advertise_peer_urls = vec![url(2 * member + 1)];
+        config.listen_client_urls = vec![url(2 * member)];
         config.initial_cluster = InitialCluster::default();
         for peer in 0..3 {
             config
                 .initial_cluster
-                .insert(format!("m{peer}").as_str(), url(peer));
+                .insert(format!("m{peer}").as_str(), url(2 * peer + 1));
         }
+        config
+    }
+
+    fn server_process(&self, member: usize) -> ServerProcess {
         let mut options = StartOptions::default();
         options.backup.clone_from(&self.backup);
         let members_file = (self.entry_point == EntryPoint::MembersFile).then(|| self.path("members"));
-        ServerProcess::new(config, options, members_file).unwrap()
+        ServerProcess::new(self.server_config(member), options, members_file).unwrap()
     }
 }
 
@@ -296,6 +360,20 @@ async fn run_server(
         }
     };
     observed.lock().unwrap().exit = Some(exit);
+}
+
+async fn run_application(
+    member: Arc<Member<Typed<Register>>>,
+    observed: Arc<Mutex<Observed>>,
+    stop: oneshot::Receiver<()>,
+) {
+    let shared = Arc::clone(&observed);
+    let served = member.serve_until(async { drop(stop.await) }, async move |node, _| {
+        shared.lock().unwrap().node = Some(node);
+        Ok(())
+    });
+    let exit = served.await.err().map(|error| error.to_string());
+    observed.lock().unwrap().exit = exit;
 }
 
 async fn run_library(
