@@ -16,7 +16,7 @@ def test_quorum_loss_is_diagnosed_and_recovered(service):
     c.destroy()
     status = service.wait_for_state(a, "unavailable")
     assert status["problems"][0]["cause"] == "no_majority"
-    assert "`tally recover`" in status["next_step"]
+    assert "`tally recover --name NAME`" in status["next_step"]
     assert status["problems"][0]["commands"][0]["command"] == "tally recover --name a --data-dir data"
 
     assert "split brain" in service.operate(a, "recover", code=4)
@@ -158,7 +158,7 @@ def test_root_recovers_on_behalf_of_the_members_user(service):
 
 
 def test_replacement_machines_are_not_told_to_wait_for_a_bootstrap(service):
-    a, _, _ = nodes = service.create(backup=False)
+    nodes = service.create(backup=False)
     for node in nodes:
         node.destroy()
         (node.folder / f"cluster.conf.{node.name}.state").unlink(missing_ok=True)

@@ -14,7 +14,7 @@ use std::time::Duration;
 pub struct Limits {
     /// Fail if the backup was last confirmed up to date more than this duration ago. An idle cluster confirms
     /// its backup every 40s
-    #[arg(long, value_name = "DURATION", value_parser = |text: &str| with_days(text).ok_or("must be a duration such as 5m or 1d"))]
+    #[arg(long, value_name = "DURATION", value_parser = parse_age)]
     max_age: Option<Duration>,
 }
 
@@ -72,4 +72,8 @@ async fn show(
         .context("the backup scan terminated unexpectedly")??;
     output::print(&show::survey(&survey, format))?;
     Ok(survey)
+}
+
+fn parse_age(text: &str) -> Result<Duration, &'static str> {
+    with_days(text).ok_or("must be a duration such as 5m or 1d")
 }

@@ -60,17 +60,24 @@ impl Input {
         match self {
             Self::Target(backup, goal) => replay(&backup, goal),
             Self::Latest(backup, mut goal) => replay(&backup, goal).or_else(|error| {
-                let Some(cause @ (ArchiveError::Broken { .. } | ArchiveError::Damaged(_))) = error.downcast_ref() else {
+                let Some(cause @ (ArchiveError::Broken { .. } | ArchiveError::Damaged(_))) =
+                    error.downcast_ref()
+                else {
                     return Err(error);
                 };
                 let (end, warning) = planned_end(cause, rebuild).ok_or_else(|| {
-                    anyhow!("{error}. Use --revision to restore an earlier state, or --ignore-backup to use the other sources")
+                    anyhow!(
+                        "{error}. Use --revision to restore an earlier state, or --ignore-backup to use the \
+                         other sources"
+                    )
                 })?;
                 output::print_error(&format!("warning: {warning}"));
                 goal.moment = end;
                 replay(&backup, goal)
             }),
-            Self::Copy(LocalCopy::Directory(from)) => read_as_operator(|| restorer.directory(&from)).map(|()| None),
+            Self::Copy(LocalCopy::Directory(from)) => {
+                read_as_operator(|| restorer.directory(&from)).map(|()| None)
+            }
             Self::Copy(copy) => read_as_operator(|| restorer.file(&copy.path()?, stop)).map(|()| None),
         }
     }
