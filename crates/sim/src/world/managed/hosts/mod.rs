@@ -69,6 +69,8 @@ pub(super) struct Host {
     pub(in crate::world::managed) is_stopped: bool,
     /// The member that the process has stopped for a recovery, and the revision that it had reached.
     pub(in crate::world::managed) stopped_at: Option<(NodeId, u64)>,
+    /// The member whose data the process has found unusable. Its reports say so until a node runs again.
+    pub(in crate::world::managed) retired: Option<NodeId>,
     /// The number of its processes that have ended.
     run: u64,
     /// The step that the process has decided on. Its port is closed meanwhile.
@@ -179,6 +181,7 @@ impl Hosts {
             participant: None,
             is_stopped: false,
             stopped_at: None,
+            retired: None,
             run: 0,
             next: None,
             peers: None,
@@ -275,6 +278,7 @@ impl Hosts {
         });
         let own = self.host_mut(host);
         own.peers = Some(Peers::new(status, told));
+        own.retired = None;
         if let Some(data) = own.volume.data_mut() {
             data.members = Arc::clone(&status.configuration);
         }
@@ -332,6 +336,7 @@ impl Host {
         self.run += 1;
         self.participant = None;
         self.stopped_at = None;
+        self.retired = None;
         self.lifecycle.take().is_some()
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_node::managed::Wanted;
 use quorate_node::recovery::{
-    Activity, Data, Duty, LogSummary, MemberReport, Participant, Peer, Slot, Source, SourceId, inspect,
+    self, Activity, Data, Duty, LogSummary, MemberReport, Participant, Peer, Slot, Source, SourceId, inspect,
 };
 use quorate_node::replay::Replay;
 use quorate_node::storage::ancestry::Ancestry;
@@ -22,9 +22,9 @@ use crate::replicated::Replicated;
 use crate::world::cluster::Cluster;
 use crate::world::environment::Environment;
 use crate::world::keyspace::KeyspaceWorkload;
-use crate::world::managed::hosts::Hosts;
 use crate::world::managed::hosts::recovery::{chunks_of, replay_log};
 use crate::world::managed::hosts::volume::{Condition, Volume, read};
+use crate::world::managed::hosts::{Host, Hosts};
 use crate::world::managed::{Checked, letter, machine};
 
 /// A state in the backup.
@@ -200,11 +200,8 @@ fn describe(
         report.activity = Activity::Waiting;
         report.data = inspect::stopped(&disk).expect("a process waits only after all moves");
     }
-    if let Some((node, revision)) = own.stopped_at {
-        let is_of_node = |data: &&mut Data| data.membership.as_ref().is_some_and(|(id, _)| *id == node);
-        for data in report.data.values_mut().filter(is_of_node) {
-            data.revision.get_or_insert(revision);
-        }
+    for data in report.data.values_mut() {
+        add_observations(own, data);
     }
     participant.describe(&mut report);
 
@@ -214,6 +211,17 @@ fn describe(
         || "changed its disk to answer a survey",
     )?;
     Ok(Some(report))
+}
+
+/// Adds what a process has learned about a copy by using it, and what reading its log would not show.
+fn add_observations(host: &Host, data: &mut Data) {
+    let Some((node, _)) = data.membership else { return };
+    if let Some((_, revision)) = host.stopped_at.filter(|(stopped, _)| *stopped == node) {
+        data.revision.get_or_insert(revision);
+    }
+    if host.retired == Some(node) && data.condition == recovery::Condition::Intact {
+        data.condition = recovery::Condition::Retired;
+    }
 }
 
 pub(super) fn peers_of(list: &Wanted) -> BTreeMap<String, Peer> {

@@ -8,7 +8,7 @@ use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::Next;
 use quorate_node::recovery::{Build, BuildInput, Duty, Instruction, InstructionError, Participant};
 use quorate_node::storage::ancestry::{Ancestry, Attempt};
-use quorate_node::storage::{RESTORED, StorageError};
+use quorate_node::storage::{RESTORED, StorageError, identity};
 use quorate_raft::{MemberKind, NodeId, Status};
 
 use crate::scenario::Scenario;
@@ -171,6 +171,18 @@ impl World {
         self.oracle.note_second_history();
         self.checker.note_built_cluster(&mut self.hosts, host, data);
         Ok(())
+    }
+
+    /// Records that a process needs a new ID, as the library does, so that no plan counts on the vote of its old one.
+    pub(super) fn note_retired(&mut self, host: usize) {
+        let own = self.hosts.host_mut(host);
+        // A rejoin can be canceled, and the participant reports its retired ID itself.
+        let is_released = own.participant.as_ref().is_some_and(|it| it.duty() == Duty::Run);
+        let lifecycle = own.lifecycle.as_ref().expect("the process runs");
+        if is_released && lifecycle.process_status(&own.list).is_some() {
+            let owner = identity::owner(&self.cluster.server(machine(host)).disk);
+            own.retired = owner.map(|owner| owner.node);
+        }
     }
 
     /// Ends the fence of a rejoining host once its node has stored its own membership.

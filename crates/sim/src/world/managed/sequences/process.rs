@@ -291,6 +291,7 @@ impl World {
         );
         let addresses = self.hosts.begin_questions(&self.env, &self.cluster, host, inputs);
         self.hosts.note_candidate(&mut self.env, &mut self.checker, host);
+        self.note_retired(host);
         self.hosts.send_questions(&mut self.env, host, addresses);
     }
 
