@@ -4,7 +4,7 @@
 //! - A seed finds a bug if its run fails with the bug switched on and not without.
 //! - Every bug is looked for among the same seeds, in order, and all bugs of an area with the same options.
 //!   The kinds of run take turns. Bugs of forgetting, of the keyspace, of limping, of space, of
-//!   managed members and of the backup are looked for in the profiles for these.
+//!   managed members, of the backup, of recovery and of startup are looked for in the profiles for these.
 
 #![forbid(unsafe_code)]
 
@@ -144,6 +144,7 @@ fn scenario(area: Area) -> Scenario {
         Area::Healing => Scenario::Healing,
         Area::Backup => Scenario::Backup,
         Area::Recovery => Scenario::Recovery,
+        Area::Startup => Scenario::Startup,
         Area::Vote
         | Area::Append
         | Area::Snapshot
@@ -159,7 +160,9 @@ fn options(mutant: Mutant, seed: u64) -> Options {
     let kind = match mutant.area() {
         Area::Forgetting => Kind::Forgetting,
         Area::Keyspace => Kind::Keyspace,
-        Area::Limping | Area::Space | Area::Healing | Area::Backup | Area::Recovery => Kind::default(),
+        Area::Limping | Area::Space | Area::Healing | Area::Backup | Area::Recovery | Area::Startup => {
+            Kind::default()
+        }
         Area::Vote | Area::Append | Area::Snapshot | Area::Membership | Area::Client => Kind::of_seed(seed),
     };
     Options {

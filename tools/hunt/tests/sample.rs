@@ -92,6 +92,11 @@ sample! {
     repeated_snapshot_answers_are_found M215;
     single_copies_beside_a_witness_are_found M218;
     handovers_without_a_successor_are_found M219;
+    empty_starts_without_asking_are_found M220;
+    remembered_addresses_that_start_empty_are_found M221;
+    bootstraps_beside_a_backup_are_found M222;
+    logs_behind_the_backup_are_found M223;
+    ignored_successors_are_found M226;
 }
 
 fn check_found_in_model(mutant: Mutant) {

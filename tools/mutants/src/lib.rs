@@ -46,6 +46,8 @@ pub enum Area {
     Backup,
     /// Disaster recovery.
     Recovery,
+    /// The startup decision of unmanaged members.
+    Startup,
 }
 
 macro_rules! mutants {
@@ -274,6 +276,15 @@ mutants! {
     M217 Snapshot "A metadata file that is overwritten in place is not synced.";
     M218 Append "A witness is sent entries that the leader has not synced, although its disk works.";
     M219 Limping "A leader with a stalled disk counts on the vote of an unreachable member.";
+    M220 Startup "An empty member with chosen IDs bootstraps without asking its peers.";
+    M221 Startup "An empty member with derived IDs bootstraps although a peer remembers its address.";
+    M222 Startup "An empty member bootstraps although only its backup has the cluster's data.";
+    M223 Startup "An unmanaged member serves a log that ends before its backup.";
+    M224 Startup "A member that is behind its backup votes for a candidate that is behind it too.";
+    M225 Backup "A managed member serves a log that ends before its backup.";
+    M226 Recovery "A member starts although a successor has taken over its backup.";
+    M227 Recovery "A rebuild raises the revision only above that of its own source.";
+    M228 Recovery "The chosen side continues although the other side's clients have seen higher revisions.";
 }
 
 impl fmt::Display for Mutant {
