@@ -204,6 +204,18 @@ impl History {
             .unwrap_or(0)
     }
 
+    /// Returns the highest revision that clients may have seen. A copy on which no node has run reports none, so each of
+    /// its entries counts as one revision.
+    pub(super) fn possible_revision(&self) -> u64 {
+        let copies = self.sources.iter().map(|source| &source.data);
+        let revisions = copies.map(|data| {
+            let entries = data.last().map_or(0, |last| last.index.0);
+            data.revision
+                .unwrap_or(data.ancestry.first_revision.saturating_add(entries))
+        });
+        revisions.max().unwrap_or(0)
+    }
+
     fn logs(&self) -> impl Iterator<Item = &LogSummary> {
         self.sources.iter().filter_map(|source| source.data.log.as_ref())
     }

@@ -146,7 +146,7 @@ fn keep(survey: &Survey, histories: &[History], id: &SourceId) -> Result<Plan, P
     // Clients of the other side must not see the revision go back, so that case needs a new cluster.
     let has_higher_revisions = |other: &History| {
         let has_had_clients = other.members().next().is_some() && !other.is_unused();
-        other != history && has_had_clients && other.known_revision() >= history.known_revision()
+        other != history && has_had_clients && other.possible_revision() >= history.known_revision()
     };
     if history.is_serving(survey) && !histories.iter().any(has_higher_revisions) {
         return continue_with(survey, history, BTreeSet::new()).ok_or(PlanError::Healthy);

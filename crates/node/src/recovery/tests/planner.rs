@@ -166,6 +166,21 @@ fn keep_rebuilds_unless_the_chosen_side_has_the_higher_revisions() {
 }
 
 #[test]
+fn keep_rebuilds_if_the_log_of_a_side_without_a_node_may_have_higher_revisions() {
+    let keep = Intent::Keep(SourceId::Member("a".to_owned(), Slot::Current));
+    for (revision, expected) in [
+        (4, "build a, rejoin b, history in b"),
+        (5, "continue, rejoin b, history in b"),
+    ] {
+        // No node has run on "b" since its process started, so it reports no revision.
+        let mut survey = survey("a 11111| serving, b 1111| foreign");
+        let own = &mut survey.reports.get_mut("a").unwrap().data;
+        own.get_mut(&Slot::Current).unwrap().revision = Some(revision);
+        assert_eq!(describe(&plan(&survey, &keep).unwrap()), expected);
+    }
+}
+
+#[test]
 fn point_in_time_recovery_replaces_only_its_own_cluster() {
     check(
         &Intent::PointInTime("noon".to_owned()),
