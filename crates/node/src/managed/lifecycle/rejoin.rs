@@ -10,7 +10,8 @@
 //! - It never bootstraps a cluster or restores a backup.
 //! - Its data stays in place until the chosen cluster has committed its new ID.
 //! - Without an operator, it leaves only data that the recovery has *accounted for*: the new cluster contains all its
-//!   entries, or an operator agreed to lose them.
+//!   entries, or an operator agreed to lose them. It returns to that data if the successor is lost, and the data's own
+//!   cluster has a leader.
 
 use quorate_raft::NodeId;
 
@@ -26,13 +27,30 @@ use crate::storage::ancestry::Ancestry;
 pub(super) struct Destination {
     pub(super) cluster: ClusterId,
     retired: Option<NodeId>,
+    chosen_by: Chooser,
+}
+
+/// Who has decided that the process joins another cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Chooser {
+    Operator,
+    /// The process has found the successor among its peers.
+    Process,
 }
 
 impl Lifecycle {
     /// Makes the process join `cluster` with an ID other than `retired`. This lasts until a node has started, or until
     /// [`Self::reset`]. Repeating the call has no effect, and neither has a call while the new node runs.
     pub fn rejoin(&mut self, cluster: ClusterId, retired: Option<NodeId>) {
-        let destination = Some(Destination { cluster, retired });
+        self.set_destination(Destination {
+            cluster,
+            retired,
+            chosen_by: Chooser::Operator,
+        });
+    }
+
+    fn set_destination(&mut self, destination: Destination) {
+        let destination = Some(destination);
         // A step that is in progress was decided without this restriction.
         if self.destination != destination && !matches!(self.state, State::Running(_)) {
             self.state = State::Stopped;
@@ -67,9 +85,27 @@ impl Lifecycle {
 
         let is_accounted_for = self.is_accounted_for_by(&successor.ancestry);
         if is_accounted_for {
-            self.rejoin(successor.cluster, None);
+            self.set_destination(Destination {
+                cluster: successor.cluster,
+                retired: None,
+                chosen_by: Chooser::Process,
+            });
         }
         is_accounted_for
+    }
+
+    /// True if no member runs the successor that this process has found, and the cluster of its own data has a leader.
+    /// That leader would never add a process that asks for the successor, and a recovery would find nothing to do.
+    pub(super) fn has_lost_successor(&self, wanted: &Wanted, answers: &Answers) -> bool {
+        let Some(destination) = self.destination.filter(|it| it.chosen_by == Chooser::Process) else {
+            return false;
+        };
+        let others = wanted.others(&self.name);
+        let has_reached_all = others.iter().all(|address| answers.0.contains_key(address));
+        let is_gone = answers.members().all(|peer| peer.cluster != destination.cluster);
+        let own = self.directory.prior_data();
+        let mut serving = answers.members().filter(|peer| peer.has_leader);
+        has_reached_all && is_gone && serving.any(|peer| own == PriorData::Cluster(peer.cluster))
     }
 
     fn is_accounted_for_by(&mut self, ancestry: &Ancestry) -> bool {

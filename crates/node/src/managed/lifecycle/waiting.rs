@@ -106,6 +106,10 @@ impl Lifecycle {
         if may_have_missed_recovery && self.follow_successor(answers) {
             return Ok(Some(Next::Retry));
         }
+        if matches!(self.state, State::Joining(_)) && self.has_lost_successor(&inputs.wanted, answers) {
+            self.reset();
+            return Ok(Some(Next::Retry));
+        }
 
         match self.state {
             State::Contested(_) => self.decide_contested(inputs, answers),

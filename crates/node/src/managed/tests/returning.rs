@@ -43,6 +43,51 @@ fn entries_of_the_previous_member_id_must_be_accounted_for_too() {
 }
 
 #[test]
+fn member_stops_waiting_for_a_lost_successor_once_its_own_cluster_has_a_leader() {
+    let wanted: Arc<Wanted> = Arc::new("a=h:1,b=h:2,c=h:3".parse().unwrap());
+    let serving = Status {
+        leader: Some(NodeId(1)),
+        ..status()
+    };
+    let old = |name| ProcessStatus::of_member(name, OLD, &serving, &wanted, true);
+    let new = ProcessStatus::of_member("b", NEW, &serving, &wanted, true).with_ancestry(&recovered_at(LAST));
+    let inputs = Inputs {
+        wanted: Arc::clone(&wanted),
+        now: Duration::ZERO,
+        fresh_id: NodeId(77),
+        backup: Backup::Absent,
+        expects_cluster: false,
+    };
+    let disk = old_member();
+    let mut process = Lifecycle::new("a", directory(&disk));
+    let round = |process: &mut Lifecycle, answers: &[(&str, ProcessStatus)]| {
+        process.addresses_to_poll(&inputs);
+        let answers = answers
+            .iter()
+            .map(|(address, peer)| ((*address).to_owned(), peer.clone()));
+        process.decide(&inputs, &Answers::from_iter(answers)).unwrap()
+    };
+    // The member's own file names a survivor, so it asks its peers before it starts a node.
+    let with_line = format!("a=h:1,b=h:2,c=h:3,recover b {OLD} {LAST}");
+    assert_eq!(process.start(&with_line.parse().unwrap()).unwrap(), None);
+    assert_eq!(round(&mut process, &[("h:2", new.clone())]), Some(Next::Retry));
+    assert_eq!(process.start(&wanted).unwrap(), None);
+
+    // The successor still runs, or may be on the member that does not answer.
+    assert_eq!(round(&mut process, &[("h:2", new), ("h:3", old("c"))]), None);
+    assert_eq!(round(&mut process, &[("h:3", old("c"))]), None);
+
+    let without_successor = [("h:2", old("b")), ("h:3", old("c"))];
+    assert_eq!(round(&mut process, &without_successor), Some(Next::Retry));
+    assert_eq!(process.start(&wanted).unwrap(), Some(Next::Open));
+
+    // An operator's choice stays in effect.
+    process.rejoin(NEW, None);
+    assert_eq!(process.start(&wanted).unwrap(), None);
+    assert_eq!(round(&mut process, &without_successor), None);
+}
+
+#[test]
 fn follower_reports_a_dispute_until_it_commits_a_later_entry() {
     let disk = old_member();
     open_storage(&disk, OLD)
