@@ -145,7 +145,13 @@ fn keep(survey: &Survey, histories: &[History], id: &SourceId) -> Result<Plan, P
 
     // Clients of the other side must not see the revision go back, so that case needs a new cluster.
     let has_higher_revisions = |other: &History| {
-        let has_had_clients = other.members().next().is_some() && !other.is_unused();
+        // The clients of a side that was just rebuilt have seen only the cluster that it replaces.
+        let is_behind_side = |side: &History| {
+            let stands_for_other = side == other
+                || (side != history && side.is_unused() && side.ancestry().replaces(other.cluster));
+            side.members().next().is_some() && stands_for_other
+        };
+        let has_had_clients = histories.iter().any(is_behind_side) && !other.is_unused();
         other != history && has_had_clients && other.possible_revision() >= history.known_revision()
     };
     if history.is_serving(survey) && !histories.iter().any(has_higher_revisions) {

@@ -181,6 +181,17 @@ fn keep_rebuilds_if_the_log_of_a_side_without_a_node_may_have_higher_revisions()
 }
 
 #[test]
+fn keep_considers_the_revisions_of_the_cluster_that_an_unused_side_replaces() {
+    let keep = Intent::Keep(SourceId::Member("a".to_owned(), Slot::Current));
+    for (revision, rebuilds) in [(4, true), (5, false)] {
+        let mut survey = survey("a 11111| foreign serving, b 1111| aside 1| new unused");
+        let own = &mut survey.reports.get_mut("a").unwrap().data;
+        own.get_mut(&Slot::Current).unwrap().revision = Some(revision);
+        assert_eq!(plan(&survey, &keep).unwrap().rebuild().is_some(), rebuilds);
+    }
+}
+
+#[test]
 fn point_in_time_recovery_replaces_only_its_own_cluster() {
     check(
         &Intent::PointInTime("noon".to_owned()),
