@@ -132,6 +132,7 @@ step_simulator() {
     simulate healing 300
     simulate recovery 100
     simulate backup 100
+    simulate startup 300
 }
 
 # The simulator finds a sample of the deliberate bugs.
@@ -649,6 +650,7 @@ step_many_seeds() {
     simulate healing 100000
     simulate recovery 20000
     simulate backup 50000
+    simulate startup 50000
 }
 
 # A lone member serves again after each of a few hundred flipped bits.

@@ -1,4 +1,5 @@
-//! A replicated counter with the commands that a production service needs. `quorate docs library-operating` explains it.
+//! A replicated counter with the commands that a production service needs. `quorate docs library-operating` explains
+//! it.
 //!
 //! Usage: `cargo run -p quorate-operations --example tally -- help`
 

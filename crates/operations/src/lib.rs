@@ -1,9 +1,10 @@
-//! Ready-made commands for an application that embeds [Quorate](quorate): `init`, `start`, `status`, `recover`, `backup`
-//! and `snapshot`.
+//! Ready-made commands for an application that embeds [Quorate](quorate): `init`, `start`, `status`, `recover`,
+//! `backup` and `snapshot`.
 //!
 //! All members share one *cluster file*, which lists the members, the backup location and a secret. From that file,
 //! [`Member::serve`] runs a [managed](quorate::managed) member with peer TLS and an encrypted continuous backup.
-//! [`Application::run`] adds the commands, which have the same diagnosis and recovery plans as those of Quorate's server.
+//! [`Application::run`] adds the commands, which have the same diagnosis and recovery plans as those of Quorate's
+//! server.
 //!
 //! ```no_run
 //! use clap::Parser;

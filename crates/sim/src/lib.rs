@@ -30,7 +30,8 @@
 // - In two `Scenario`s nothing dies for good, but time, bandwidth or space are short. There the members must keep
 //   the promises of `ServiceRule`.
 // - In `Scenario::Healing` the processes manage their members, and a careless person edits their lists.
-// - In `Scenario::Startup` unmanaged members ask their peers and their backup before they start on emptied or old disks.
+// - In `Scenario::Startup` unmanaged members ask their peers and their backup before they start on emptied or old
+//   disks.
 //
 // `model` needs no seed: it explores every state of a small cluster.
 //

@@ -53,6 +53,7 @@ impl Totals {
             .of_healing()
             .filter(move |_| !is_recovery)
             .chain(self.marks.of_recovery())
+            .chain(self.marks.of_startup())
             .map(|(name, count)| (name.to_owned(), count));
         ordinary
             .map(|(mark, count)| (mark.to_string(), count))

@@ -17,8 +17,8 @@ pub(super) struct RunFlags {
     #[arg(long, value_name = "SECONDS", default_value_t = FAULTS_FOR, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     faults_for: u64,
     /// Fault injection profile. The value "all" rotates through swarm, calm, lite, one-fault, partial, membership,
-    /// disk, clock, performance, forgetting and limping. The profiles fetch, keyspace, filling, healing, backup
-    /// and recovery run only when selected by name.
+    /// disk, clock, performance, forgetting and limping. The profiles fetch, keyspace, filling, healing, backup,
+    /// recovery and startup run only when selected by name.
     /// For descriptions, see `quorate docs simulator profiles`
     #[arg(long, value_name = "PROFILE", default_value = "all")]
     profile: Profile,

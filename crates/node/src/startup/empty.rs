@@ -5,7 +5,8 @@
 //! - A member that a peer has seen before never starts empty under the same ID. It has forgotten its votes and entries,
 //!   and a majority of such members would replace the cluster with an empty one.
 //! - A missing answer does not prevent a bootstrap, because a first start needs only a majority.
-//! - A bootstrap waits for a complete round and for the backup, so that slow evidence is not taken for missing evidence.
+//! - A bootstrap waits for a complete round and for the backup, so that slow evidence is not taken for missing
+//!   evidence.
 
 use quorate_raft::{Configuration, Index, MemberKind, NodeId};
 

@@ -1,7 +1,7 @@
 //! Carries the requests of the commands to the running node, through its peer port.
 //!
-//! A [`Job`] can outlast a request, so the command starts it with one request and polls for its result with others. Only
-//! a user who can write to the data directory can start one.
+//! A [`Job`] can outlast a request, so the command starts it with one request and polls for its result with others.
+//! Only a user who can write to the data directory can start one.
 
 use crate::terminal::output::size;
 use anyhow::{Context, anyhow};

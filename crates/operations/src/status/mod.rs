@@ -1,5 +1,5 @@
-//! The `status` command of the server and of applications: whether the cluster accepts writes, the state of each member,
-//! and what to do about each problem.
+//! The `status` command of the server and of applications: whether the cluster accepts writes, the state of each
+//! member, and what to do about each problem.
 //!
 //! [`evidence`] asks the members, [`report`] combines their answers, and [`text`] and [`bundle`] present the result.
 //!

@@ -2,7 +2,8 @@
 //!
 //! - Both sides use these types, so they cannot disagree about a field.
 //! - A field has a default if an older release, or the answer to a caller without a login, can lack it.
-//! - The JSON form is stable across releases. The Rust types are for Quorate's own crates, and may change in any release.
+//! - The JSON form is stable across releases. The Rust types are for Quorate's own crates, and may change in any
+//!   release.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;

@@ -3,8 +3,8 @@
 //! # Invariants
 //!
 //! - The source is only read.
-//! - The application's state machine has loaded the data before a result is returned, so no member gives up its data for
-//!   a copy that cannot be started.
+//! - The application's state machine has loaded the data before a result is returned, so no member gives up its data
+//!   for a copy that cannot be started.
 
 use std::error::Error;
 use std::path::Path;

@@ -204,8 +204,8 @@ impl History {
             .unwrap_or(0)
     }
 
-    /// Returns the highest revision that clients may have seen. A copy on which no node has run reports none, so each of
-    /// its entries counts as one revision.
+    /// Returns the highest revision that clients may have seen. A copy on which no node has run reports none, so each
+    /// of its entries counts as one revision.
     pub(super) fn possible_revision(&self) -> u64 {
         let copies = self.sources.iter().map(|source| &source.data);
         let revisions = copies.map(|data| {
@@ -221,8 +221,8 @@ impl History {
     }
 
     fn is_obsoleted_by(&self, other: &Self, survey: &Survey) -> bool {
-        // A cluster with a leader can accept a write at any time. And a history without usable data, such as a witness's
-        // log, replaces none that has some.
+        // A cluster with a leader can accept a write at any time. And a history without usable data, such as a
+        // witness's log, replaces none that has some.
         if self.is_serving(survey) || (other.newest().is_empty() && !self.newest().is_empty()) {
             return false;
         }

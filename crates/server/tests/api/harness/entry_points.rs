@@ -33,7 +33,8 @@ pub(crate) enum EntryPoint {
 pub(crate) struct Deployment {
     entry_point: EntryPoint,
     host: String,
-    /// The client port and the peer port of each member, in ascending order. A cluster file rejects adjacent peer ports.
+    /// The client port and the peer port of each member, in ascending order. A cluster file rejects adjacent peer
+    /// ports.
     ports: Vec<u16>,
     pub(crate) backup: Option<ArchiveConfig>,
     processes: [Option<Process>; 3],

@@ -65,7 +65,8 @@ pub(super) struct Host {
     pub(in crate::world::managed) lifecycle: Option<Lifecycle>,
     /// `None` while no process runs, and outside the scenario `recovery`.
     pub(in crate::world::managed) participant: Option<Participant>,
-    /// True while the operator keeps its member stopped to run `quorate recover`. Its participant is then the command's.
+    /// True while the operator keeps its member stopped to run `quorate recover`. Its participant is then the
+    /// command's.
     pub(in crate::world::managed) is_stopped: bool,
     /// The member that the process has stopped for a recovery, and the revision that it had reached.
     pub(in crate::world::managed) stopped_at: Option<(NodeId, u64)>,
