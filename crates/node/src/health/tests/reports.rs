@@ -98,7 +98,7 @@ fn a_report_stays_within_its_bound_and_has_no_control_characters() {
         ..example()
     };
     let read = Report::decode(&report.encode()).unwrap();
-    assert_eq!(read.findings[0].detail, "€".repeat(300));
+    assert_eq!(read.findings[0].detail, "€".repeat(297) + "...");
 }
 
 proptest! {
