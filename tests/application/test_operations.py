@@ -14,8 +14,9 @@ def test_quorum_loss_is_diagnosed_and_recovered(service):
 
     b.destroy()
     c.destroy()
-    status = service.wait_for_state(a, "unavailable")
-    assert status["problems"][0]["cause"] == "no_majority"
+    # The member first reports only that it cannot confirm its leader.
+    status = service.wait_for_status(a, "a plan", lambda status: any(it["commands"] for it in status["problems"]))
+    assert (status["state"], status["problems"][0]["cause"]) == ("unavailable", "no_majority")
     assert "`tally recover --name NAME`" in status["next_step"]
     assert status["problems"][0]["commands"][0]["command"] == "tally recover --name a --data-dir data"
 
@@ -107,9 +108,13 @@ def test_snapshot_of_a_stopped_member_is_restored(service):
 def test_status_names_a_failed_member(service):
     a, _, c = service.create(backup=False)
     c.kill()
-    status = service.wait_for_state(a, "degraded")
+
+    # If "c" was the leader, the others have problems too until they have elected a new one.
+    def blames_only_c(status):
+        return status["state"] == "degraded" and {problem["member"] for problem in status["problems"]} == {"c"}
+
+    status = service.wait_for_status(a, "one failed member", blames_only_c)
     assert status["failures_tolerated"] == 0
-    assert status["problems"][0]["member"] == "c"
     assert 'member "c"' in status["problems"][0]["text"]
 
 
@@ -164,4 +169,5 @@ def test_replacement_machines_are_not_told_to_wait_for_a_bootstrap(service):
         (node.folder / f"cluster.conf.{node.name}.state").unlink(missing_ok=True)
         node.flags = ["--initial-cluster-state", "existing"]
     service.start(*nodes)
+    service.cluster.wait("the marker", (nodes[0].folder / "cluster.conf.a.state").exists)
     assert "recover" in service.wait_until_waiting(*nodes)["next_step"]

@@ -1,7 +1,7 @@
 //! The `status` command of the server and of applications: whether the cluster accepts writes, the state of each
 //! member, and what to do about each problem.
 //!
-//! [`evidence`] asks the members, [`report`] combines their answers, and [`text`] and [`bundle`] present the result.
+//! `evidence` asks the members, `report` combines their answers, and `text` and `bundle` present the result.
 //!
 //! - The command works on a full or read-only disk. It changes none of the member's files.
 //! - It has no advice of its own. All advice belongs to a [`quorate::health::Cause`] or to a member's security
