@@ -94,6 +94,7 @@ def test_snapshot_of_a_stopped_member_is_restored(service):
     a.send(signal.SIGTERM)
     assert a.wait_for_exit() == 0
     assert "may lack the cluster's latest writes" in service.operate(a, "snapshot", "save", "saved")
+    assert "may have older data" in service.operate(a, "snapshot", "save", "saved", code=1)
     assert "must be running" in service.operate(a, "rewind-time", code=1)
 
     service.start(a)
@@ -126,7 +127,9 @@ def test_mistakes_are_refused_and_change_nothing(service):
 
     assert "never overwritten" in service.run(a, "init", "a=127.0.0.1", code=1).stderr
     assert "not an intact snapshot file" in service.operate(a, "snapshot", "save", "cluster.conf", code=1)
-    assert "inside the data directory" in service.operate(a, "snapshot", "save", "data/saved", code=1)
+    (a.folder / "link").symlink_to(a.data)
+    for path in ["data/saved", "link/saved", f"../{a.folder.name}/data/saved"]:
+        assert "inside the data directory" in service.operate(a, "snapshot", "save", path, code=1)
     assert "Nothing was changed" in service.operate(a, "recover", "--keep", "cluster.conf", "--yes", code=1)
     assert "pass the same --data-dir" in service.run(a, "recover", "--name", "a", "--yes", code=1).stderr
     assert 'one of ["a", "b", "c"]' in service.run(a, "start", "--name", "x", code=1).stderr

@@ -9,7 +9,7 @@ use crate::recover::Program;
 use crate::status::{Deadline, Local};
 use crate::terminal::{output, show_warnings};
 use crate::{backup, recover, status};
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use quorate::archive::ArchiveConfig;
 use quorate::config::Start;
 use quorate::storage::identity;
@@ -136,19 +136,25 @@ async fn save_snapshot<M: Machine>(member: &Member<M>, file: &Path) -> anyhow::R
         !member.is_listed_as_witness(),
         "a witness stores no data; run this command on another member's machine"
     );
-    let file = std::path::absolute(file)?;
+    let file = resolve_directory(file)?;
     ensure!(
         !file.exists() || (file.is_file() && quorate::backup::verify(&file).is_ok()),
         "{} exists, and is not an intact snapshot file, so it is not overwritten; choose another path",
         file.display()
     );
     ensure!(
-        !file.starts_with(&member.config.data_dir),
+        !file.starts_with(member.config.data_dir.canonicalize()?),
         "a snapshot inside the data directory would be lost together with the data; choose another path"
     );
     if quorate::storage::is_locked(&member.config.data_dir) {
         return run_job(member, Job::SaveSnapshot(file)).await;
     }
+    ensure!(
+        !file.exists(),
+        "{} is not overwritten, because member {:?} is stopped and may have older data; choose another path",
+        file.display(),
+        member.name()
+    );
     let backup = member
         .config
         .machine::<0, M>(member.machine.create())
@@ -157,6 +163,21 @@ async fn save_snapshot<M: Machine>(member: &Member<M>, file: &Path) -> anyhow::R
         "{}\nThe member is stopped, so the snapshot may lack the cluster's latest writes.\n",
         saved(&file, &backup)
     ))
+}
+
+/// Returns the absolute path of `file`, without `..` or symbolic links in its directory.
+fn resolve_directory(file: &Path) -> anyhow::Result<PathBuf> {
+    let file = std::path::absolute(file)?;
+    let (Some(directory), Some(name)) = (file.parent(), file.file_name()) else {
+        bail!(
+            "{} is a directory; pass the path of the snapshot file",
+            file.display()
+        );
+    };
+    let directory = directory
+        .canonicalize()
+        .with_context(|| format!("cannot save a snapshot in {}", directory.display()))?;
+    Ok(directory.join(name))
 }
 
 async fn run_job<M: Machine>(member: &Member<M>, job: Job) -> anyhow::Result<()> {

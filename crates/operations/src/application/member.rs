@@ -7,7 +7,7 @@ use crate::cluster_file::{ClusterFile, client_port, join_address};
 use anyhow::Context;
 use quorate::config::Start;
 use quorate::managed::Managed;
-use quorate::{Config, Machine, MemberKind, Replica, Stopped};
+use quorate::{Config, Index, Machine, MemberKind, Replica, Stopped};
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -89,8 +89,8 @@ impl<M: Machine> Member<M> {
     /// Runs the member until SIGTERM or SIGINT, and then shuts it down gracefully.
     ///
     /// A member gets a new node when it rejoins the cluster, for example after a recovery. `serve` is called for each
-    /// node, except on a witness. It may return as soon as it has opened its ports, or keep running, in which case its
-    /// future is dropped when the node stops.
+    /// node, except on a witness. On a new member, the first call waits until the node has a leader. `serve` may return
+    /// as soon as it has opened its ports, or keep running, in which case its future is dropped when the node stops.
     ///
     /// # Errors
     /// Fails if a node cannot start, if it stops for a reason that needs an operator, or if `serve` fails.
@@ -172,25 +172,47 @@ impl<M: Machine> Member<M> {
         } else {
             self.is_listed_as_witness()
         };
-        if !is_witness
-            && let Err(error) = serve(node.clone(), self).await
-            && node.failure().is_none()
-        {
-            return error;
+        if !is_witness {
+            self.record_first_join(node).await;
+            if let Err(error) = serve(node.clone(), self).await
+                && node.failure().is_none()
+            {
+                return error;
+            }
         }
         std::future::pending().await
     }
 
-    /// Follows the cluster file, and forbids later bootstraps once the node has a leader. Any earlier, the bootstrap
+    /// Writes the marker before the member can acknowledge its first write. If all disks were lost in between, nothing
+    /// would keep the members from bootstrapping an empty cluster.
+    async fn record_first_join(&self, node: &Replica<M>) {
+        if self.file.markers().existing().is_some() {
+            return;
+        }
+        wait_until_joined(node).await;
+        let file = self.file.clone();
+        // `follow` logs a failure and retries, because a member must start on a full disk too.
+        let _ = tokio::task::spawn_blocking(move || file.update_marker()).await;
+    }
+
+    /// Follows the cluster file, and forbids later bootstraps once the node has joined. Any earlier, the bootstrap
     /// could still be abandoned, and the next attempt would be blocked.
     async fn follow_node(&self, node: &Replica<M>, start: &mut Start) -> Infallible {
-        let mut status = node.watch_status();
-        let has_leader = async { status.wait_for(|status| status.leader.is_some()).await.is_ok() };
         tokio::select! {
-            true = has_leader => {}
+            () = wait_until_joined(node) => {}
             never = self.file.follow(Phase::Starting) => return never,
         }
         *start = Start::Join;
         self.file.follow(Phase::Joined).await
+    }
+}
+
+/// Waits until the node has a leader or committed entries. Never completes if the node stops first.
+async fn wait_until_joined<M: Machine>(node: &Replica<M>) {
+    let mut status = node.watch_status();
+    let joined = status.wait_for(|status| status.leader.is_some() || status.commit_index > Index::ZERO);
+    let has_stopped = joined.await.is_err();
+    if has_stopped {
+        std::future::pending().await
     }
 }
