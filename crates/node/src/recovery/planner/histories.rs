@@ -204,12 +204,34 @@ impl History {
             .unwrap_or(0)
     }
 
-    /// Returns the highest revision that clients may have seen. A copy on which no node has run reports none, so each
-    /// of its entries counts as one revision.
-    pub(super) fn possible_revision(&self) -> u64 {
+    /// Returns the highest revision outside of `kept` that the clients of this side's members may have seen, or `None`
+    /// if there is none.
+    pub(super) fn revision_seen_by_clients(&self, all: &[Self], kept: &Self) -> Option<u64> {
+        self.members().next()?;
+        if !self.is_unused() {
+            return Some(self.possible_revision());
+        }
+
+        // The clients of a side that was just rebuilt have seen only the clusters that it replaces.
+        let ancestry = self.ancestry();
+        let replaced = Vec::from_iter(all.iter().filter(|other| ancestry.replaces(other.cluster)));
+        if replaced.is_empty() {
+            // Their data is gone, but the recovery has started this side above their revisions.
+            return self.is_recovery().then_some(ancestry.first_revision);
+        }
+        let used = replaced
+            .into_iter()
+            .filter(|other| *other != kept && !other.is_unused());
+        used.map(Self::possible_revision).max()
+    }
+
+    /// Returns the highest revision that this history may have reached. A copy on which no node has run reports none,
+    /// so each of its entries counts as one revision.
+    fn possible_revision(&self) -> u64 {
         let copies = self.sources.iter().map(|source| &source.data);
         let revisions = copies.map(|data| {
-            let entries = data.last().map_or(0, |last| last.index.0);
+            let last = data.last().map_or(0, |last| last.index.0);
+            let entries = last.saturating_sub(data.ancestry.first_entry.index.0);
             data.revision
                 .unwrap_or(data.ancestry.first_revision.saturating_add(entries))
         });

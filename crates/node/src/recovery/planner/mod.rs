@@ -144,17 +144,10 @@ fn keep(survey: &Survey, histories: &[History], id: &SourceId) -> Result<Plan, P
     };
 
     // Clients of the other side must not see the revision go back, so that case needs a new cluster.
-    let has_higher_revisions = |other: &History| {
-        // The clients of a side that was just rebuilt have seen only the cluster that it replaces.
-        let is_behind_side = |side: &History| {
-            let stands_for_other = side == other
-                || (side != history && side.is_unused() && side.ancestry().replaces(other.cluster));
-            side.members().next().is_some() && stands_for_other
-        };
-        let has_had_clients = histories.iter().any(is_behind_side) && !other.is_unused();
-        other != history && has_had_clients && other.possible_revision() >= history.known_revision()
-    };
-    if history.is_serving(survey) && !histories.iter().any(has_higher_revisions) {
+    let other_sides = histories.iter().filter(|side| *side != history);
+    let mut seen = other_sides.filter_map(|side| side.revision_seen_by_clients(histories, history));
+    let would_go_back = seen.any(|revision| revision >= history.known_revision());
+    if history.is_serving(survey) && !would_go_back {
         return continue_with(survey, history, BTreeSet::new()).ok_or(PlanError::Healthy);
     }
     rebuild::plan(survey, &history.newest())

@@ -192,6 +192,19 @@ fn keep_considers_the_revisions_of_the_cluster_that_an_unused_side_replaces() {
 }
 
 #[test]
+fn keep_considers_the_first_revision_of_an_unused_side_whose_predecessor_is_lost() {
+    let keep = Intent::Keep(SourceId::Member("a".to_owned(), Slot::Current));
+    for (revision, rebuilds) in [(100, true), (101, false)] {
+        let mut survey = survey("a 11111| foreign serving, b 1| new unused");
+        let own = &mut survey.reports.get_mut("a").unwrap().data;
+        own.get_mut(&Slot::Current).unwrap().revision = Some(revision);
+        let other = &mut survey.reports.get_mut("b").unwrap().data;
+        other.get_mut(&Slot::Current).unwrap().ancestry.first_revision = 100;
+        assert_eq!(plan(&survey, &keep).unwrap().rebuild().is_some(), rebuilds);
+    }
+}
+
+#[test]
 fn point_in_time_recovery_replaces_only_its_own_cluster() {
     check(
         &Intent::PointInTime("noon".to_owned()),
