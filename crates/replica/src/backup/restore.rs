@@ -100,7 +100,7 @@ impl Config {
         self.refuse_used()?;
         if self.peers.is_empty() {
             let problem = "a restore needs the members of the new cluster; list them, or restore a managed cluster \
-                with `recover --keep` of `quorate-operations` or with `Managed::plan_recovery`";
+                with the `recover` command of `quorate-operations`";
             return Err(StartError::config("peers", problem).into());
         }
         self.check()?;
