@@ -5,9 +5,8 @@
 
 use quorate::config::ClusterId;
 use quorate::error::Conflict;
-use quorate::managed::Assignment;
 use quorate::unmanaged::{Configured, Decision, Hold, INQUIRY_TIMEOUT, Ids, Refusal, StartPlan, Unmanaged};
-use quorate::{MemberContext, MemberKind, NodeId, PeerCredentials, Start};
+use quorate::{Configuration, MemberContext, MemberKind, NodeId, PeerCredentials, Start};
 
 use crate::config::{ClusterState, Identity, MemberConfig, ServerConfig};
 use crate::remedy::RepairSteps;
@@ -44,7 +43,7 @@ pub(crate) fn start_identity(
         peer_timeout: INQUIRY_TIMEOUT,
     };
     match unmanaged.decide() {
-        Ok(Decision::Start(plan)) => Ok(identity_of(plan, told, config)),
+        Ok(Decision::Start(plan)) => Ok(planned_identity(plan, told, config)),
         Ok(Decision::Invited(invitation)) => Err(StartError::Invited(invitation)),
         Err(Refusal::Conflict(Conflict::DataLost(name))) => {
             let peer = unmanaged.peers.into_iter().find(|(peer, _)| *peer == name);
@@ -78,22 +77,16 @@ fn configured(config: &ServerConfig, told: &Identity) -> Configured {
     }
 }
 
-fn identity_of(plan: StartPlan, told: Identity, config: &ServerConfig) -> StartIdentity {
-    let identity = match plan.members {
-        Some(members) => {
-            let assignment = Assignment {
-                cluster: plan.cluster,
-                node: plan.node,
-                members,
-            };
-            assigned_identity(&assignment, plan.start, config).identity
-        }
-        None => Identity {
-            cluster_id: plan.cluster.0,
-            member_id: plan.node.0,
-            ..told
-        },
+/// Returns the identity in `plan`. The members in `told` apply only if the plan has none.
+pub(crate) fn planned_identity(plan: StartPlan, told: Identity, config: &ServerConfig) -> StartIdentity {
+    let mut identity = Identity {
+        cluster_id: plan.cluster.0,
+        member_id: plan.node.0,
+        ..told
     };
+    if let Some(members) = &plan.members {
+        set_members(&mut identity, members, config.peer_scheme());
+    }
     StartIdentity {
         identity,
         start: plan.start,
@@ -101,33 +94,20 @@ fn identity_of(plan: StartPlan, told: Identity, config: &ServerConfig) -> StartI
     }
 }
 
-/// The identity of a member with an empty directory, from the member ID and configuration assigned to it.
-pub(crate) fn assigned_identity(
-    assignment: &Assignment,
-    start: Start,
-    config: &ServerConfig,
-) -> StartIdentity {
-    let nodes = || assignment.members.members().into_iter();
-    let witnesses = nodes().filter(|node| assignment.members.kind(*node) == MemberKind::Witness);
-    let members = nodes().filter_map(|node| {
-        let context = MemberContext::of(&assignment.members.info(node));
-        let peer_urls = peer_urls(&context, config.peer_scheme());
+fn set_members(identity: &mut Identity, members: &Configuration, scheme: Scheme) {
+    let nodes = || members.members().into_iter();
+    let witnesses = nodes().filter(|node| members.kind(*node) == MemberKind::Witness);
+    let reachable = nodes().filter_map(|node| {
+        let context = MemberContext::of(&members.info(node));
+        let peer_urls = peer_urls(&context, scheme);
         let member = MemberConfig {
             name: context.name,
             peer_urls,
         };
         (!member.peer_urls.is_empty()).then_some((node.0, member))
     });
-    StartIdentity {
-        identity: Identity {
-            cluster_id: assignment.cluster.0,
-            member_id: assignment.node.0,
-            members: members.collect(),
-            witnesses: witnesses.map(|node| node.0).collect(),
-        },
-        start,
-        hold: None,
-    }
+    identity.members = reachable.collect();
+    identity.witnesses = witnesses.map(|node| node.0).collect();
 }
 
 /// The URLs at which peers reach a member.

@@ -4,6 +4,7 @@
 //! While the process runs no server, its client ports are closed, so that clients fail over immediately.
 //! The plain ports of `--listen-metrics-urls` stay open: liveness probes succeed, and readiness probes fail.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,15 +18,17 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate::archive::{ArchiveConfig, Goal};
-use quorate::managed::{Assignment, Job, Launcher, Managed, Origin};
+use quorate::config::Host;
+use quorate::managed::{Job, Launcher, Managed, Origin, UnmanagedLauncher};
 use quorate::recovery::Gate;
+use quorate::unmanaged::StartPlan;
 use quorate::{PeerDialer, Start, Stopped};
 use tokio::task::JoinSet;
 
-use crate::config::{ClusterState, Identity, ServerConfig};
+use crate::config::{ClusterState, ServerConfig};
 use crate::connection::binding::{Binding, PeerPorts, bind_all};
 use crate::connection::security::Security;
-use crate::identity::{StartIdentity, assigned_identity};
+use crate::identity::{StartIdentity, planned_identity};
 use crate::pages::http::plain;
 use crate::rebuild::rebuild;
 use crate::restore::{AccessRule, ArchiveRestore, Bump};
@@ -201,6 +204,7 @@ struct Launch<'a> {
 impl Launcher for Launch<'_> {
     type Node = Server;
     type Error = StartError;
+    const HOST: Host = Host::Server;
 
     async fn prepare(&mut self) -> Result<quorate::Config, StartError> {
         self.probes.shutdown().await;
@@ -225,7 +229,7 @@ impl Launcher for Launch<'_> {
 
         let mut waiting = quorate::Config::new(0).data_dir(&config.data_dir);
         let credentials = Security::open(&config, &server.options, server.managed.as_ref())?.peers;
-        waiting.host = quorate::config::Host::Server;
+        waiting.host = Self::HOST;
         waiting.tls = credentials.tls;
         waiting.tls_client_pair = credentials.client_pair;
         waiting.plaintext_peers = server.options.plaintext_peers();
@@ -244,33 +248,15 @@ impl Launcher for Launch<'_> {
         self.server.options.backup.clone()
     }
 
-    async fn launch(
-        &mut self,
-        assignment: Option<(Assignment, Start)>,
-    ) -> Result<Option<Server>, StartError> {
-        self.probes.shutdown().await;
-        let managed = self.server.managed.as_ref();
+    async fn launch(&mut self, plan: StartPlan) -> Result<Server, StartError> {
         let config = self.server.config();
-        let identity = match assignment {
-            Some((assignment, start)) => Some(assigned_identity(&assignment, start, &config)),
-            None if managed.is_none() => None,
-            None => of_directory(&config, config.check()?)?,
-        };
-        if managed.is_some() && identity.is_none() {
-            return Ok(None);
-        }
-        let start = ProcessStart {
-            managed,
-            gate: Some(&self.server.gate),
-            identity,
-        };
-        match Server::open_and_serve(config, self.server.options.clone(), start).await {
-            Err(StartError::Invited(invitation)) => {
-                self.server.gate.accept(invitation).await?;
-                Ok(None)
-            }
-            started => started.map(Some),
-        }
+        let mut own = config.check()?;
+        // The other members come from the plan or the directory, and never from the settings.
+        let entry = own.members.remove(&own.member_id);
+        own.members = BTreeMap::from_iter(entry.map(|entry| (plan.node.0, entry)));
+        own.witnesses.clear();
+        let identity = planned_identity(plan, own, &config);
+        self.open(config, Some(identity)).await
     }
 
     /// Clients may have seen later revisions, so the revision jumps.
@@ -307,27 +293,32 @@ impl Launcher for Launch<'_> {
     }
 }
 
-/// The ids in a data directory. The members come from the directory alone, never from the list.
-fn of_directory(config: &ServerConfig, told: Identity) -> Result<Option<StartIdentity>, quorate::StartError> {
-    // Without an owner this reports what else is in the directory.
-    quorate::storage::inspect(&config.data_dir)?;
-    let Some(owner) = quorate::storage::owner(&config.data_dir)? else {
-        return Ok(None);
-    };
-    let cluster_id = owner.cluster.0;
-    let member_id = owner.node.0;
-    let own = told.members.into_values().map(|own| (member_id, own));
-    let identity = Identity {
-        cluster_id,
-        member_id,
-        members: own.collect(),
-        witnesses: Vec::new(),
-    };
-    Ok(Some(StartIdentity {
-        identity,
-        start: Start::Join,
-        hold: None,
-    }))
+impl UnmanagedLauncher for Launch<'_> {
+    async fn decide_and_launch(&mut self) -> Result<Option<Server>, StartError> {
+        match self.open(self.server.config(), None).await {
+            Err(StartError::Invited(invitation)) => {
+                self.server.gate.accept(invitation).await?;
+                Ok(None)
+            }
+            started => started.map(Some),
+        }
+    }
+}
+
+impl Launch<'_> {
+    async fn open(
+        &mut self,
+        config: ServerConfig,
+        identity: Option<StartIdentity>,
+    ) -> Result<Server, StartError> {
+        self.probes.shutdown().await;
+        let start = ProcessStart {
+            managed: self.server.managed.as_ref(),
+            gate: Some(&self.server.gate),
+            identity,
+        };
+        Server::open_and_serve(config, self.server.options.clone(), start).await
+    }
 }
 
 /// Answers the probes of liveness with success, and all other pages with the reason for the wait.

@@ -563,7 +563,7 @@ fn replica_config(
 /// directory.
 pub(crate) fn group_config(config: &ServerConfig, identity: &Identity) -> quorate::Config {
     let addresses = identity.members.iter();
-    // Every member has a URL: the flags cannot name one without, and `assigned_identity` leaves such members out.
+    // Every member has a URL: the flags cannot name one without, and `planned_identity` leaves such members out.
     let addresses = addresses.map(|(id, member)| (*id, member.peer_urls[0].authority()));
     let mut replica = quorate::Config::new(identity.member_id)
         .cluster(identity.cluster_id)

@@ -1,9 +1,8 @@
 //! Takes a managed process from startup to a running node, by executing the decisions of its `Lifecycle`. The library
 //! and the server differ only in their [`Launcher`]. See docs/internals/design/membership.md.
 //!
-//! An *assignment* is the member ID and configuration with which a node starts in an empty directory. A *recovery*
-//! builds a new single-member cluster, either from the continuous backup or from the data of the *survivor*: the member
-//! that the operator has selected after quorum loss.
+//! A *recovery* builds a new single-member cluster, either from the continuous backup or from the data of the
+//! *survivor*: the member that the operator has selected after quorum loss.
 //!
 //! - A recovery writes to a scratch directory. Its result replaces the member's data only if it is complete, and the
 //!   lifecycle still allows it after the other members have been asked again.
@@ -15,17 +14,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_node::managed::{Assignment, Directory, Next, ROUND};
+use quorate_node::managed::{Directory, Next, ROUND};
 use quorate_node::recovery::Duty;
+use quorate_node::startup::StartPlan;
 use tokio::task::JoinSet;
 
 use super::{Managed, blocking};
 use crate::PeerDialer;
 use crate::archive::ArchiveConfig;
-use crate::config::{Config, Start};
+use crate::config::{Config, Host, Start};
 use crate::error::StartError;
 use crate::storage::predecessor::Predecessor;
-use crate::storage::{Damage, Remedy};
+use crate::storage::{self, Damage, Remedy};
 use crate::transport::Questioner;
 
 /// An application's part in a managed start. This is for `quorate-server`, and may change in any release.
@@ -34,6 +34,8 @@ pub trait Launcher {
     type Node;
     /// The error of a start.
     type Error: From<StartError>;
+    /// The kind of program, which determines the wording of errors.
+    const HOST: Host;
 
     /// The settings of a process without a node: its peer port, its certificates and its backup.
     fn prepare(&mut self) -> impl Future<Output = Result<Config, Self::Error>> + Send;
@@ -41,12 +43,8 @@ pub trait Launcher {
     /// The settings of the continuous backup, if there is one.
     fn archive(&self) -> Option<ArchiveConfig>;
 
-    /// Starts a node and its [reconciler](Managed::start_reconciler), with newly assigned ids and members if given, or
-    /// else from the data directory. Returns `None` if the directory must be examined again.
-    fn launch(
-        &mut self,
-        assignment: Option<(Assignment, Start)>,
-    ) -> impl Future<Output = Result<Option<Self::Node>, Self::Error>> + Send;
+    /// Starts a node as the member in `plan`, and its [reconciler](Managed::start_reconciler) if it is managed.
+    fn launch(&mut self, plan: StartPlan) -> impl Future<Output = Result<Self::Node, Self::Error>> + Send;
 
     /// The work that makes the data directory `into`, for a new cluster of this member alone with random ids.
     fn job(&mut self, origin: Origin, into: &Path) -> Result<Job, Self::Error>;
@@ -56,6 +54,13 @@ pub trait Launcher {
 
     /// The error of a survivor whose job has failed.
     fn recovery_failed(problem: String) -> Self::Error;
+}
+
+/// A [`Launcher`] that can also start a member without a members file.
+pub trait UnmanagedLauncher: Launcher {
+    /// Starts a node as [`Unmanaged`](crate::unmanaged::Unmanaged) decides. Returns `None` if the member has accepted
+    /// an invitation to a recovered cluster instead.
+    fn decide_and_launch(&mut self) -> impl Future<Output = Result<Option<Self::Node>, Self::Error>> + Send;
 }
 
 /// The data from which a new cluster is made.
@@ -149,8 +154,14 @@ impl Managed {
                 lifecycle.start(&wanted)
             })
             .await?;
-        if next == Some(Next::Open) {
-            return launcher.launch(None).await;
+        // These come before `prepare`, which binds ports and may write certificates into the directory.
+        match next {
+            Some(Next::Open(plan)) => return self.open(data_dir, launcher, plan).await,
+            Some(Next::Diagnose) => {
+                self.diagnose(data_dir, L::HOST)?;
+                return Ok(None);
+            }
+            _ => {}
         }
 
         let config = launcher.prepare().await?;
@@ -162,10 +173,13 @@ impl Managed {
         // If this future is dropped, so is this value, which cancels a restore on its blocking thread.
         let cancel_on_drop = Arc::new(());
         let origin = match next {
-            Next::Retry => return Ok(None),
-            Next::Open => return launcher.launch(None).await,
+            Next::Retry | Next::Diagnose => return Ok(None),
+            Next::Open(plan) => return self.open(data_dir, launcher, plan).await,
             Next::Bootstrap(assignment) => {
-                return launcher.launch(Some((assignment, Start::Bootstrap))).await;
+                return launcher
+                    .launch(assignment.into_plan(Start::Bootstrap))
+                    .await
+                    .map(Some);
             }
             Next::Join(assignment) => {
                 let id = format!("{:016x}", assignment.node.0);
@@ -175,7 +189,7 @@ impl Managed {
                      unless it is a standby, and any previous data has been moved to the `set-aside` \
                      subdirectory of the data directory"
                 );
-                return launcher.launch(Some((assignment, Start::Join))).await;
+                return launcher.launch(assignment.into_plan(Start::Join)).await.map(Some);
             }
             Next::Recover(cluster) => {
                 tracing::warn!(from = %data_dir.display(), "{RECOVERS}");
@@ -201,6 +215,32 @@ impl Managed {
 
         self.recover(data_dir, launcher, origin, &questioner).await?;
         Ok(None)
+    }
+
+    /// Starts a node from existing data. Returns `None` if that data has vanished since it was examined.
+    async fn open<L: Launcher>(
+        &self,
+        data_dir: &Path,
+        launcher: &mut L,
+        plan: StartPlan,
+    ) -> Result<Option<L::Node>, L::Error> {
+        let confirmed = self.decide(data_dir, move |lifecycle| {
+            Ok(lifecycle.has_data_for(&plan).then_some(plan))
+        });
+        match confirmed.await? {
+            Some(plan) => launcher.launch(plan).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the reason why a directory with data has no readable identity. Succeeds if it has changed since.
+    fn diagnose(&self, data_dir: &Path, host: Host) -> Result<(), StartError> {
+        // A member of a `LocalNetwork` has no files.
+        if self.shared.local.get().is_none() {
+            storage::inspect(data_dir).map_err(|error| host.reword(error))?;
+            storage::owner(data_dir)?;
+        }
+        Ok(())
     }
 
     /// Returns the questioner of a process without a node, and the task that keeps its certificates current.

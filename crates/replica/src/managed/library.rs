@@ -1,21 +1,21 @@
 //! The [`Launcher`] of an application that embeds the library, and the other calls that need its state machine.
 //!
-//! - IDs and members come from the data directory, or from the [`Assignment`] of a member without data. Those
-//!   in the application's `Config` are ignored, because they would be outdated once a member has been replaced.
-//! - A node bootstraps only if its assignment says so.
+//! - IDs and members come from the [`StartPlan`]. Those in the application's `Config` are ignored, because they would
+//!   be outdated once a member has been replaced.
+//! - A node bootstraps only if its plan says so.
 //! - A recovery leaves the old data in place, and draws new IDs so that the old cluster's members cannot connect.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_node::managed::Assignment;
+use quorate_node::startup::StartPlan;
 use quorate_raft::MemberKind;
 
 use super::rebuilder::{Rebuilder, recover_from_directory};
 use super::{Job, Launcher, Managed, Origin, blocking, random_member_id};
 use crate::archive::ArchiveConfig;
 use crate::codec::MemberContext;
-use crate::config::{Config, Start};
+use crate::config::{Config, Host, Start};
 use crate::error::{MEMBERS_SETTING, RECOVERY_SETTING, StartError};
 use crate::machine::Machine;
 use crate::recovery::{Application, Intent, LocalMember, PlannedRecovery, RecoveryError};
@@ -176,6 +176,7 @@ impl<F> Library<'_, F> {
 impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_, F> {
     type Node = Replica<M>;
     type Error = StartError;
+    const HOST: Host = Host::Library;
 
     async fn prepare(&mut self) -> Result<Config, StartError> {
         self.config()
@@ -185,37 +186,16 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
         self.config.archive.clone()
     }
 
-    async fn launch(
-        &mut self,
-        assignment: Option<(Assignment, Start)>,
-    ) -> Result<Option<Replica<M>>, StartError> {
+    async fn launch(&mut self, plan: StartPlan) -> Result<Replica<M>, StartError> {
         let mut config = self.config()?;
+        apply_plan(&mut config, plan);
         let machine = self.machine.clone();
         let local = self.managed.shared.local.get().cloned();
-        if let Some((assignment, start)) = assignment {
-            apply_assignment(&mut config, &assignment, start);
-        } else {
-            let owner = if let Some(process) = &local {
-                storage::identity::owner(&process.disk)
-            } else {
-                storage::examine(&config.data_dir).map_err(|error| config.host.reword(error))?;
-                storage::owner(&config.data_dir)?
-            };
-            // The data has disappeared since the lifecycle examined the directory, so it must decide again.
-            let Some(owner) = owner else {
-                return Ok(None);
-            };
-            config.cluster = owner.cluster;
-            config.node = owner.node;
-            // If the data disappears now, the node must not bootstrap an empty cluster.
-            config.start = Start::Join;
-        }
-
         let backend = local.map_or(Backend::Directory, Backend::Process);
         let replica = blocking(move || Replica::start_at(config, machine(), backend)).await?;
         self.managed.start_reconciler(&replica, None);
         self.managed.gate().attach(&replica, None);
-        Ok(Some(replica))
+        Ok(replica)
     }
 
     fn job(&mut self, origin: Origin, into: &Path) -> Result<Job, StartError> {
@@ -248,13 +228,15 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
     }
 }
 
-/// Copies the ids and the members of an assignment into `config`.
-fn apply_assignment(config: &mut Config, assignment: &Assignment, start: Start) {
-    config.cluster = assignment.cluster;
-    config.node = assignment.node;
-    config.start = start;
-    for node in assignment.members.members() {
-        let info = assignment.members.info(node);
+/// Copies the decisions of `plan` into `config`.
+fn apply_plan(config: &mut Config, plan: StartPlan) {
+    config.cluster = plan.cluster;
+    config.node = plan.node;
+    config.start = plan.start;
+    config.startup_hold = plan.hold;
+    let Some(members) = plan.members else { return };
+    for node in members.members() {
+        let info = members.info(node);
         let MemberContext { name, addresses } = MemberContext::of(&info);
         if let Some(address) = addresses.into_iter().next() {
             config.peers.insert(node, address);

@@ -41,12 +41,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_node::managed::{Directory, Lifecycle, Stop};
-use quorate_node::startup::Hold;
 use quorate_raft::NodeId;
 use quorate_wal::{DirId, OsDisk};
 
 #[doc(hidden)]
-pub use launch::{Job, Launcher, Origin, Progress};
+pub use launch::{Job, Launcher, Origin, Progress, UnmanagedLauncher};
 #[doc(hidden)]
 pub use quorate_node::managed::Assignment;
 pub use quorate_node::managed::{
@@ -83,8 +82,6 @@ struct Shared {
     gate: Gate,
     /// `None` before the first start.
     lifecycle: Mutex<Option<BoundLifecycle>>,
-    /// A copy of the lifecycle's hold, which can be read without waiting for the disk.
-    hold: Mutex<Option<Hold>>,
     /// Set if the process runs in memory.
     local: OnceLock<LocalProcess>,
     /// The message that explains why startup is blocked.
@@ -152,7 +149,6 @@ impl Managed {
             name,
             list,
             lifecycle: Mutex::new(None),
-            hold: Mutex::new(None),
             local: OnceLock::new(),
             waiting: gate.waiting_slot(),
             gate,
@@ -205,7 +201,6 @@ impl Managed {
     pub fn configure(&self, config: &mut Config) {
         config.is_managed = true;
         config.has_listed_peers = self.has_peers();
-        config.startup_hold = *self.shared.hold.lock();
     }
 
     /// True if the list has other members.
@@ -320,9 +315,7 @@ impl Managed {
                     })
                 }
             };
-            let result = call(&mut bound.lifecycle);
-            *shared.hold.lock() = bound.lifecycle.hold();
-            result
+            call(&mut bound.lifecycle)
         });
         Ok(decided.await?)
     }

@@ -28,6 +28,7 @@ use self::agreement::Agreement;
 pub use self::wait::Wait;
 use super::{Answers, Membership, PriorData, ProcessStatus, State, Unjoined, Wanted, WantedMember};
 use crate::codec::frame::ClusterId;
+use crate::startup::{Start, StartPlan};
 
 /// A process without usable data that waits to become a member with one candidate ID.
 #[derive(Debug)]
@@ -317,6 +318,20 @@ impl Joiner {
             prior_data,
             wanted: wanted.checksum(),
             agreed: self.agreed_cluster(wanted),
+        }
+    }
+}
+
+impl Assignment {
+    /// Returns the plan with which the node bootstraps or joins its cluster.
+    #[must_use]
+    pub fn into_plan(self, start: Start) -> StartPlan {
+        StartPlan {
+            cluster: self.cluster,
+            node: self.node,
+            start,
+            members: Some(self.members),
+            hold: None,
         }
     }
 }

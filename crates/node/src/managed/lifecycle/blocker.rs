@@ -52,7 +52,8 @@ impl Lifecycle {
         }
 
         // The process has usable data of `cluster`, but a survivor may have replaced that cluster.
-        if let State::AwaitingSurvivor(cluster) = self.state {
+        if let State::AwaitingSurvivor(plan) = &self.state {
+            let cluster = plan.cluster;
             // A survivor that refused this member's connection proves that the new cluster exists. That takes
             // precedence, because the advice for a line alone is to start the survivor or delete the line, and neither
             // would help.

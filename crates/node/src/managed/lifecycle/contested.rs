@@ -10,10 +10,10 @@ use std::time::Duration;
 use super::newer_data::BACKUP_RECHECK_INTERVAL;
 use super::{Inputs, Lifecycle, Next, State, UnusableData};
 use crate::codec::frame::ClusterId;
-use crate::managed::Answers;
 use crate::managed::recovery::has_survivor_bootstrapped;
+use crate::managed::{Answers, Wanted};
 use crate::startup::{
-    BackupQuestion, Conflict, Decision, IdOrigin, Ids, PeerAnswer, Round, Startup, is_undecided,
+    BackupQuestion, Conflict, Decision, IdOrigin, Ids, PeerAnswer, Round, StartPlan, Startup, is_undecided,
 };
 use crate::storage::StorageError;
 
@@ -26,10 +26,14 @@ pub(super) struct Contested {
 }
 
 impl Lifecycle {
-    /// Returns the state in which to wait, unless the usable data of `cluster` can be started immediately.
-    pub(super) fn begin_startup(&mut self, cluster: ClusterId) -> Result<Option<Contested>, StorageError> {
+    /// Decides about the usable data of `cluster`. Returns `None` if rounds must follow.
+    pub(super) fn begin_startup(
+        &mut self,
+        cluster: ClusterId,
+        wanted: &Wanted,
+    ) -> Result<Option<Next>, StorageError> {
         let Some(mut startup) = Startup::inspect(Ids::Stored, Some(self.directory.disk()))? else {
-            return Ok(None);
+            return Ok(Some(Next::Diagnose));
         };
         if let Some(read_backup) = &self.backup_reader
             && let Some(question) = startup.begin_backup_check()
@@ -37,14 +41,33 @@ impl Lifecycle {
             startup.on_backup(question.ask(read_backup));
         }
         if let Ok(Some(Decision::Start(plan))) = startup.decide(&Round::default()) {
-            self.hold = plan.hold;
-            return Ok(None);
+            return Ok(self.open_unless_recovered(plan, wanted));
         }
-        Ok(Some(Contested {
+        self.state = State::Contested(Box::new(Contested {
             cluster,
             startup,
             checked_at: None,
-        }))
+        }));
+        Ok(None)
+    }
+
+    /// Returns `None` and begins to wait if a `recover` line may have created a new cluster. The node could otherwise
+    /// give the old cluster a quorum next to it.
+    fn open_unless_recovered(&mut self, plan: StartPlan, wanted: &Wanted) -> Option<Next> {
+        if self.may_have_been_recovered(plan.cluster, wanted) {
+            self.state = State::AwaitingSurvivor(Box::new(plan));
+            return None;
+        }
+        Some(Next::Open(plan))
+    }
+
+    /// True if the directory still belongs to the member in `plan`. The caller checks this just before it executes
+    /// [`Next::Open`], because reading the backup or waiting for a survivor takes time. In an empty directory, the node
+    /// would start under an ID whose votes it has forgotten.
+    #[must_use]
+    pub fn has_data_for(&self, plan: &StartPlan) -> bool {
+        let owner = self.directory.owner();
+        owner.is_some_and(|owner| (owner.cluster, owner.node) == (plan.cluster, plan.node))
     }
 
     pub(super) fn decide_contested(
@@ -80,14 +103,8 @@ impl Lifecycle {
             is_complete: true,
         };
         if let Ok(Some(Decision::Start(plan))) = contested.startup.decide(&round) {
-            self.hold = plan.hold;
             self.directory.mark_decided(cluster)?;
-            // The node must not give the old cluster a quorum next to one that a `recover` line has created.
-            if self.may_have_been_recovered(cluster, wanted) {
-                self.state = State::AwaitingSurvivor(cluster);
-                return Ok(None);
-            }
-            return Ok(Some(Next::Open));
+            return Ok(self.open_unless_recovered(plan, wanted));
         }
         // A `recover` line authorizes joining the cluster that it has created.
         if has_survivor_bootstrapped(cluster, wanted, answers) {

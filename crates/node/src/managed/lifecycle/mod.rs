@@ -6,7 +6,8 @@
 //!
 //! ```text
 //! start ─┬─ Open ───────────────────────────────> on_started, reconcile … ─> on_stopped ─> start
-//!        ├─ Recover ─> end_recovery ─> start           ^
+//!        ├─ Diagnose ─> (on_damage) ─> start           ^
+//!        ├─ Recover ─> end_recovery ─> start           │
 //!        └─ decide … ─┬─ Open, Bootstrap, Join ────────┘
 //!                     ├─ Restore ─> end_recovery ─> start
 //!                     └─ Retry ─> start
@@ -50,7 +51,7 @@ use super::recovery::RecoveryWatch;
 use super::{Answers, Assignment, Backup, Directory, PriorData, Recovery, Wanted};
 use crate::codec::frame::ClusterId;
 use crate::source::Data;
-use crate::startup::{BackupReader, Hold};
+use crate::startup::{BackupReader, StartPlan};
 use crate::storage::ancestry::Ancestry;
 use crate::storage::{Damage, Remedy, StorageError, identity};
 
@@ -73,8 +74,6 @@ pub struct Lifecycle {
     backup_reader: Option<BackupReader>,
     /// The last `recover` line that was compared with the backup.
     checked_line: Option<CheckedLine>,
-    /// The evidence that the usable data is outdated.
-    hold: Option<Hold>,
     state: State,
 }
 
@@ -93,8 +92,8 @@ enum UnusableData {
 enum State {
     /// No node is running, and no round is needed.
     Stopped,
-    /// The process has usable data of this cluster, but must first find out whether a survivor has replaced it.
-    AwaitingSurvivor(ClusterId),
+    /// The data may start with this plan, but the process must first find out whether a survivor has replaced it.
+    AwaitingSurvivor(Box<StartPlan>),
     /// The process has usable data, but another cluster may compete with it.
     Contested(Box<Contested>),
     /// The data is corrupt, and the disk has no space to set it aside. The process waits for free space, or for a peer
@@ -149,7 +148,9 @@ pub struct Inputs {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
     /// Start a node from the existing data.
-    Open,
+    Open(StartPlan),
+    /// Find out why the directory has data but no readable identity, and pass corruption to [`Lifecycle::on_damage`].
+    Diagnose,
     /// Start an initial member of a new cluster in the empty directory.
     Bootstrap(Assignment),
     /// Start a new member of an existing cluster in the empty directory.
@@ -177,7 +178,6 @@ impl Lifecycle {
             local_data: None,
             backup_reader: None,
             checked_line: None,
-            hold: None,
             state: State::Stopped,
         }
     }
@@ -220,7 +220,6 @@ impl Lifecycle {
         self.rescue_hidden_data()?;
         self.local_data = None;
         self.checked_line = None;
-        self.hold = None;
         if self.has_retired_data() {
             self.unusable = Some(UnusableData::Outdated);
         }
@@ -265,27 +264,10 @@ impl Lifecycle {
             self.state = State::NoUsableData(found);
             return Ok(None);
         }
-        if let Some(cluster) = cluster
-            && let Some(contested) = self.begin_startup(cluster)?
-        {
-            self.state = State::Contested(Box::new(contested));
-            return Ok(None);
+        match cluster {
+            Some(cluster) => self.begin_startup(cluster, wanted),
+            None => Ok(Some(Next::Diagnose)),
         }
-        // Starting the node could give the old cluster a quorum next to the recovered one. Without a readable identity,
-        // no node can start, so `Open` only serves to report the problem.
-        if let Some(cluster) = cluster
-            && self.may_have_been_recovered(cluster, wanted)
-        {
-            self.state = State::AwaitingSurvivor(cluster);
-            return Ok(None);
-        }
-        Ok(Some(Next::Open))
-    }
-
-    /// Returns the hold with which the node of [`Next::Open`] must start.
-    #[must_use]
-    pub fn hold(&self) -> Option<Hold> {
-        self.hold
     }
 
     /// Returns the ID and the first revision of the restored cluster, if [`Self::end_recovery`] would install it. The

@@ -29,6 +29,7 @@ use crate::codec::frame::ClusterId;
 use crate::managed::old_data::superseded;
 use crate::managed::recovery::RecoveryStage;
 use crate::managed::{Answers, Assignment, JoinDecision, Joiner, PriorData, ProcessStatus, Wait, Wanted};
+use crate::startup::StartPlan;
 use crate::storage::StorageError;
 use crate::succession::Provenance;
 
@@ -118,8 +119,8 @@ impl Lifecycle {
                 let since = *since.get_or_insert(inputs.now);
                 Ok(self.decide_awaiting_space(since, inputs.now))
             }
-            State::AwaitingSurvivor(cluster) => {
-                Ok(self.decide_awaiting_survivor(cluster, &inputs.wanted, answers))
+            State::AwaitingSurvivor(ref plan) => {
+                Ok(self.decide_awaiting_survivor(StartPlan::clone(plan), &inputs.wanted, answers))
             }
             State::Joining(_) => self.decide_joining(inputs, answers),
             // The state changed during the round, for example because a volume was mounted.
@@ -142,14 +143,14 @@ impl Lifecycle {
 
     fn decide_awaiting_survivor(
         &mut self,
-        cluster: ClusterId,
+        plan: StartPlan,
         wanted: &Wanted,
         answers: &Answers,
     ) -> Option<Next> {
-        match self.recovery.stage(&self.name, cluster, wanted, answers) {
+        match self.recovery.stage(&self.name, plan.cluster, wanted, answers) {
             // No refusal is in effect, and either no `recover` line applies, the survivor still has the old cluster's
             // data, or this member is the survivor.
-            RecoveryStage::NotStarted => Some(Next::Open),
+            RecoveryStage::NotStarted => Some(Next::Open(plan)),
             // The survivor may have bootstrapped a new cluster. Starting the node could give the old cluster a quorum
             // next to it.
             RecoveryStage::Unknown => None,

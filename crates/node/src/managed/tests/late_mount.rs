@@ -50,7 +50,7 @@ fn crash_after_a_late_mount_waits_or_continues_the_restored_cluster() {
         volume.lose_unsynced();
 
         let mut process = Lifecycle::new("a", directory(&volume));
-        if process.start(&wanted).unwrap() == Some(Next::Open) {
+        if let Some(Next::Open(_)) = process.start(&wanted).unwrap() {
             drop(open_storage(&volume, RESTORED));
             let kept = directory(&volume).subdirectory(Path::new("set-aside/1"));
             assert_eq!(identity::owner(kept.as_ref()).unwrap().cluster, ORIGINAL);
@@ -74,7 +74,7 @@ fn unmounted_volume_keeps_its_data_and_starts_when_it_returns() {
     let volume = MemDisk::new();
     let progress = open_storage(&volume, ORIGINAL).progress_file();
     let mut process = Lifecycle::new("a", directory(&volume));
-    assert_eq!(process.start(&wanted).unwrap(), Some(Next::Open));
+    assert!(matches!(process.start(&wanted).unwrap(), Some(Next::Open(_))));
     process.on_started((ORIGINAL, &status()), progress, Duration::from_secs(1), 0);
 
     let beneath = MemDisk::new();
@@ -83,6 +83,6 @@ fn unmounted_volume_keeps_its_data_and_starts_when_it_returns() {
     assert_eq!(process.start(&wanted).unwrap(), None);
 
     process.mount(directory(&volume));
-    assert_eq!(process.start(&wanted).unwrap(), Some(Next::Open));
+    assert!(matches!(process.start(&wanted).unwrap(), Some(Next::Open(_))));
     assert_eq!(identity::owner(&volume).unwrap().cluster, ORIGINAL);
 }

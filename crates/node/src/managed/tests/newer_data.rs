@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::late_mount::open_storage;
 use super::*;
 use crate::source::{Data, LogSummary, Source, SourceId};
-use crate::startup::{BackupFailure, Hold};
+use crate::startup::{BackupFailure, Hold, Start, StartPlan};
 use crate::storage::ancestry::Ancestry;
 use crate::succession::Provenance;
 
@@ -113,35 +113,47 @@ fn member_starts_once_the_backup_no_longer_shows_a_successor() {
         };
         assert_eq!(process.decide(&inputs, &Answers::default()).unwrap(), expected);
     }
-    assert_eq!(process.start(&wanted).unwrap(), Some(Next::Open));
+    assert!(matches!(process.start(&wanted).unwrap(), Some(Next::Open(_))));
 }
 
 #[test]
 fn member_behind_the_backup_starts_with_a_hold_and_still_obeys_a_recover_line() {
-    for (wanted, expected) in [
-        ("a=h:1,b=h:2,c=h:3".parse().unwrap(), Some(Next::Open)),
-        (list_with_line(), None),
-    ] {
-        let disk = MemDisk::new();
-        drop(open_storage(&disk, CLUSTER));
-        let mut process = Lifecycle::new("b", directory(&disk));
-        let log = LogSummary {
-            cluster: CLUSTER,
-            committed: Index(5),
-            ..LogSummary::default()
-        };
-        let data = Data {
-            log: Some(log),
-            ..Data::default()
-        };
-        let id = SourceId::Backup(Some(1));
-        set_backup(&mut process, Ok(vec![Source { id, data }]));
-
-        assert_eq!(process.start(&wanted).unwrap(), expected);
-        let hold = Hold::Behind {
+    let plan = StartPlan {
+        cluster: CLUSTER,
+        node: NodeId(1),
+        start: Start::Join,
+        members: None,
+        hold: Some(Hold::Behind {
             last: Index::ZERO,
             backed_up: Index(5),
-        };
-        assert_eq!(process.hold(), Some(hold));
-    }
+        }),
+    };
+    let without_line: Wanted = "a=h:1,b=h:2,c=h:3".parse().unwrap();
+    let open = Some(Next::Open(plan));
+
+    let disk = MemDisk::new();
+    drop(open_storage(&disk, CLUSTER));
+    let mut process = Lifecycle::new("b", directory(&disk));
+    let log = LogSummary {
+        cluster: CLUSTER,
+        committed: Index(5),
+        ..LogSummary::default()
+    };
+    let data = Data {
+        log: Some(log),
+        ..Data::default()
+    };
+    let id = SourceId::Backup(Some(1));
+    set_backup(&mut process, Ok(vec![Source { id, data }]));
+    assert_eq!(process.start(&without_line).unwrap(), open);
+
+    assert_eq!(process.start(&list_with_line()).unwrap(), None);
+    let canceled = Inputs {
+        wanted: Arc::new(without_line),
+        now: Duration::ZERO,
+        fresh_id: NodeId(7),
+        backup: Backup::Absent,
+        expects_cluster: false,
+    };
+    assert_eq!(process.decide(&canceled, &Answers::default()).unwrap(), open);
 }

@@ -79,7 +79,7 @@ fn member_stops_waiting_for_a_lost_successor_once_its_own_cluster_has_a_leader()
 
     let without_successor = [("h:2", old("b")), ("h:3", old("c"))];
     assert_eq!(round(&mut process, &without_successor), Some(Next::Retry));
-    assert_eq!(process.start(&wanted).unwrap(), Some(Next::Open));
+    assert!(matches!(process.start(&wanted).unwrap(), Some(Next::Open(_))));
 
     // An operator's choice stays in effect.
     process.rejoin(NEW, None);

@@ -18,7 +18,8 @@ fn member_without_space_retries_the_repair() {
     inputs.now += Duration::from_secs(60);
     let next = process.decide(&inputs, &Answers::default()).unwrap();
     assert_eq!(next, Some(Next::Retry));
-    assert_eq!(process.start(&inputs.wanted).unwrap(), Some(Next::Open));
+    // The data is examined again. It has no readable identity here.
+    assert_eq!(process.start(&inputs.wanted).unwrap(), Some(Next::Diagnose));
 }
 
 #[test]

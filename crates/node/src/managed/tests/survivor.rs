@@ -23,7 +23,24 @@ fn unlisted_voter_waits_for_the_survivor_instead_of_exiting() {
     assert_eq!(process.start(&wanted).unwrap(), None);
 
     let canceled = "b=h:2".parse().unwrap();
-    assert_eq!(process.start(&canceled).unwrap(), Some(Next::Open));
+    assert!(matches!(process.start(&canceled).unwrap(), Some(Next::Open(_))));
+}
+
+#[test]
+fn plan_does_not_apply_to_emptied_or_replaced_data() {
+    let disk = MemDisk::new();
+    drop(open_storage(&disk, CLUSTER));
+    let mut process = Lifecycle::new("a", directory(&disk));
+    let Some(Next::Open(plan)) = process.start(&"a=h:1".parse().unwrap()).unwrap() else {
+        panic!("intact data must start");
+    };
+    assert!(process.has_data_for(&plan));
+
+    let other = MemDisk::new();
+    process.mount(directory(&other));
+    assert!(!process.has_data_for(&plan));
+    drop(open_storage(&other, ClusterId(9)));
+    assert!(!process.has_data_for(&plan));
 }
 
 /// A leftover member of an earlier cluster also has the survivor's address in its configuration.

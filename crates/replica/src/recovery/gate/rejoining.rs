@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 
 use super::Gate;
 use crate::config::Start;
-use crate::managed::{Launcher, blocking, random_member_id};
+use crate::managed::{UnmanagedLauncher, blocking, random_member_id};
 use crate::recovery::{CALLBACK_TIMEOUT, Data, MemberReport, Rejoin};
 use crate::tls::Security;
 use crate::transport::recovery::{CallError, call};
@@ -27,7 +27,7 @@ use crate::{Config, PeerDialer, StartError};
 
 impl Gate {
     /// Starts a node of an unmanaged member, as soon as no recovery prevents that.
-    pub async fn run_unmanaged<L: Launcher>(
+    pub async fn run_unmanaged<L: UnmanagedLauncher>(
         &self,
         data_dir: &Path,
         launcher: &mut L,
@@ -36,25 +36,24 @@ impl Gate {
         // Passing the gate would create the directory, but a first start that fails on a port must change nothing.
         if !data_dir.exists()
             && self.0.node.lock().is_none()
-            && let Some(node) = launcher.launch(None).await?
+            && let Some(node) = launcher.decide_and_launch().await?
         {
             return Ok(node);
         }
         loop {
-            let mut assignment = None;
             if let Duty::Rejoin(rejoin) = self.pass(data_dir, launcher).await?.duty {
                 let config = launcher.prepare().await?;
                 let mut port = self.answer_on(&config)?;
                 let assigned = self.rejoin(rejoin, &config).await;
                 *self.0.applicant.lock() = None;
                 *self.0.waiting.lock() = None;
+                // Both hold the peer port, which the node needs.
                 port.shutdown().await;
-                let Some(assigned) = assigned? else {
-                    continue;
-                };
-                assignment = Some((assigned, Start::Join));
-            }
-            if let Some(node) = launcher.launch(assignment).await? {
+                drop(config);
+                if let Some(assignment) = assigned? {
+                    return launcher.launch(assignment.into_plan(Start::Join)).await;
+                }
+            } else if let Some(node) = launcher.decide_and_launch().await? {
                 return Ok(node);
             }
         }

@@ -7,15 +7,18 @@ use quorate_node::startup::Conflict;
 use quorate_node::storage::identity;
 use quorate_raft::{Index, NodeId};
 
+use super::backup_link::can_reach_backup;
 use crate::invariant::{Invariant, Violation};
 use crate::liveness::ServiceRule;
 use crate::world::amnesia::Amnesia;
 use crate::world::cluster::Cluster;
+use crate::world::environment::Environment;
 
 /// What was true of a starting member's directory, and of the peers and the backup that it could reach.
 pub(in crate::world) struct Facts {
     node: NodeId,
     is_empty: bool,
+    can_read_backup: bool,
     /// True if the backup was reachable and had data at the launch.
     has_backup: bool,
     /// The end of that backup, if this directory belongs to the cluster that wrote it.
@@ -27,8 +30,15 @@ pub(in crate::world) struct Facts {
 }
 
 impl Facts {
-    /// `backup` is `None` if it is empty or unreachable.
-    pub(super) fn at_launch(cluster: &Cluster, node: NodeId, backup: Option<&Source>) -> Self {
+    /// `backup` is `None` if it is empty.
+    pub(super) fn at_launch(
+        env: &Environment,
+        cluster: &Cluster,
+        node: NodeId,
+        backup: Option<&Source>,
+    ) -> Self {
+        let can_read_backup = can_reach_backup(env, node);
+        let backup = backup.filter(|_| can_read_backup);
         let owner = identity::owner(&cluster.server(node).disk);
         let is_own =
             |source: &&Source| owner.is_some_and(|it| source.data.directories.contains(&it.incarnation));
@@ -36,6 +46,7 @@ impl Facts {
         Self {
             node,
             is_empty: owner.is_none(),
+            can_read_backup,
             has_backup: backup.is_some(),
             backed_up: log.map(|log| log.committed),
             remembered_by: None,
@@ -93,7 +104,7 @@ impl Facts {
     ) -> Result<(), Violation> {
         let node = self.node;
         let is_loss = matches!(conflict, Conflict::DataLost(_)) && amnesia.has_forgotten(node);
-        let would_hide_backup = *conflict == Conflict::BackupExists && is_backed_up;
+        let would_hide_backup = *conflict == Conflict::BackupExists && is_backed_up && self.can_read_backup;
         Invariant::Recovery.require(self.is_empty && (is_loss || would_hide_backup), || {
             format!("{node} refused to start without a reason: {conflict}")
         })

@@ -100,7 +100,6 @@ impl UnmanagedStarts {
             .expect("an unmanaged member has IDs in its settings");
         let question = has_backup(env).then(|| startup.begin_backup_check()).flatten();
         let can_read_backup = can_reach_backup(env, node);
-        let backup = self.backup.as_ref().filter(|_| can_read_backup);
 
         self.count += 1;
         let mut attempt = Attempt {
@@ -111,7 +110,7 @@ impl UnmanagedStarts {
             can_read_backup,
             answers: BTreeMap::new(),
             pending: BTreeSet::new(),
-            facts: Facts::at_launch(cluster, node, backup),
+            facts: Facts::at_launch(env, cluster, node, self.backup.as_ref()),
         };
         if attempt.question.is_some() {
             attempt.await_evidence(env, node, Evidence::Backup);

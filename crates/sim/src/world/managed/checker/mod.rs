@@ -211,7 +211,7 @@ impl ManagedChecker {
 
                 false
             }
-            Next::Bootstrap(_) | Next::Open | Next::Recover(_) | Next::Retry => false,
+            Next::Bootstrap(_) | Next::Open(_) | Next::Diagnose | Next::Recover(_) | Next::Retry => false,
         };
         if is_unlisted {
             self.is_forked = true;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::{Assignment, Blocker, Lifecycle, Next, Wanted};
 use quorate_node::recovery::Participant;
+use quorate_node::startup::{Start, StartPlan};
 use quorate_node::storage::{Allowance, identity};
 use quorate_raft::{Configuration, MemberKind, NodeId, Status};
 use quorate_wal::MemDisk;
@@ -293,26 +294,27 @@ impl Hosts {
         env: &Environment,
         cluster: &mut Cluster,
         host: usize,
-        assignment: Option<(&Assignment, Configuration)>,
+        plan: Option<&StartPlan>,
     ) -> Option<Data> {
         self.turn_to(env, host, None);
         let node = machine(host);
 
         let kind = self.data(host).map_or(MemberKind::Full, |data| data.kind);
         let server = cluster.server_mut(node);
-        let owner = identity::owner(&server.disk).map_or(server.owner, |it| (it.cluster, it.node));
-        server.owner = owner;
         server.kind = kind;
         server.first = Configuration::unknown();
-        if let Some((assignment, first)) = assignment {
-            let owner = (assignment.cluster, assignment.node);
-            let kind = assignment.members.kind(assignment.node);
-            server.owner = owner;
-            server.kind = kind;
-            server.first = first;
-            return Some(Data::new(assignment.cluster, assignment.node, kind));
+        let Some(plan) = plan else {
+            server.owner = identity::owner(&server.disk).map_or(server.owner, |it| (it.cluster, it.node));
+            return None;
+        };
+        server.owner = (plan.cluster, plan.node);
+
+        let members = plan.members.as_ref()?;
+        server.kind = members.kind(plan.node);
+        if plan.start == Start::Bootstrap {
+            server.first = members.clone();
         }
-        None
+        Some(Data::new(plan.cluster, plan.node, server.kind))
     }
 
     /// Records a join if a voter with data has answered it. Only then may earlier attempts be deleted.

@@ -201,7 +201,7 @@ impl Hosts {
                 "is joining cluster {} with {}",
                 assignment.cluster, assignment.members
             ),
-            Next::Open | Next::Recover(_) | Next::Restore | Next::Retry => {
+            Next::Open(_) | Next::Diagnose | Next::Recover(_) | Next::Restore | Next::Retry => {
                 format!("selected startup action {next:?}")
             }
         });

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::driver::DriverInput;
-use quorate_node::managed::{
-    Actions, Answers, Assignment, Directory, Lifecycle, Next, ROUND, Stop, Wait, Wanted,
-};
-use quorate_node::storage::{Damage, StorageError};
-use quorate_raft::{Configuration, MemberKind, NodeId, Precondition, Status, Target};
+use quorate_node::managed::{Actions, Answers, Directory, Lifecycle, Next, ROUND, Stop, Wait, Wanted};
+use quorate_node::startup::{Start, StartPlan};
+use quorate_node::storage::{Damage, StorageError, identity};
+use quorate_raft::{MemberKind, NodeId, Precondition, Status, Target};
 
 use crate::ports::Caller;
 use crate::server::Death;
@@ -153,7 +152,7 @@ impl World {
     pub(super) fn plan(&mut self, host: usize, next: Next) {
         let delay = match next {
             Next::Restore | Next::Recover(_) => self.env.managed_rng().span(Duration::ZERO, LONGEST_RECOVERY),
-            Next::Open | Next::Bootstrap(_) | Next::Join(_) | Next::Retry => self
+            Next::Open(_) | Next::Diagnose | Next::Bootstrap(_) | Next::Join(_) | Next::Retry => self
                 .env
                 .managed_rng()
                 .tail(Duration::from_millis(1), Duration::from_millis(10)),
@@ -166,9 +165,16 @@ impl World {
     pub(super) fn step(&mut self, host: usize) -> Checked {
         match self.hosts.host(host).next.clone().expect("it has decided") {
             Next::Retry => self.resume(host),
-            Next::Open => self.launch(host, None),
-            Next::Bootstrap(assignment) => self.launch(host, Some((&assignment, assignment.members.clone()))),
-            Next::Join(assignment) => self.launch(host, Some((&assignment, Configuration::unknown()))),
+            Next::Diagnose if self.has_identity(host) => self.resume(host),
+            // Opening the directory reports why it is unreadable.
+            Next::Diagnose => self.launch(host, None),
+            Next::Open(plan) => match self.call(host, |it| Ok(it.has_data_for(&plan)))? {
+                Some(true) => self.launch(host, Some(plan)),
+                Some(false) => self.resume(host),
+                None => Ok(()),
+            },
+            Next::Bootstrap(assignment) => self.launch(host, Some(assignment.into_plan(Start::Bootstrap))),
+            Next::Join(assignment) => self.launch(host, Some(assignment.into_plan(Start::Join))),
             next @ (Next::Recover(_) | Next::Restore) => {
                 self.hosts.host_mut(host).round.is_made = Some(self.make_cluster(host, &next)?);
                 self.ask(host);
@@ -177,20 +183,22 @@ impl World {
         }
     }
 
-    /// Starts a node with an assignment and its initial configuration, or else from the existing data directory.
-    fn launch(&mut self, host: usize, assignment: Option<(&Assignment, Configuration)>) -> Checked {
+    fn has_identity(&self, host: usize) -> bool {
+        identity::owner(&self.cluster.server(machine(host)).disk).is_some()
+    }
+
+    /// Starts a node with `plan`, or tries to open a directory that has no identity.
+    fn launch(&mut self, host: usize, plan: Option<StartPlan>) -> Checked {
         let node = machine(host);
-        let told = assignment
-            .as_ref()
-            .map(|(assignment, _)| assignment.members.clone());
+        let told = plan.as_ref().and_then(|plan| plan.members.clone());
         if let Some(data) = self
             .hosts
-            .configure_server(&self.env, &mut self.cluster, host, assignment)
+            .configure_server(&self.env, &mut self.cluster, host, plan.as_ref())
         {
             self.checker
                 .note_directory(&mut self.oracle, &mut self.hosts, host, data)?;
         }
-        self.pass_hold(host);
+        self.pass_hold(host, plan.and_then(|plan| plan.hold));
         self.start_node(node)?;
         self.survey(host)?;
         let Some(process) = self.cluster.node(host) else {

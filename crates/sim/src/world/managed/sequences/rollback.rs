@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::{Blocker, Next};
 use quorate_node::recovery::SourceId;
-use quorate_node::startup::Conflict;
+use quorate_node::startup::{Conflict, Hold};
 use quorate_node::storage::identity;
 use quorate_raft::{Index, MemberKind};
 
@@ -36,7 +36,13 @@ impl World {
     /// Checks the first decision of a lifecycle that could read the backup, and records what binds its node.
     pub(super) fn check_start(&mut self, host: usize, next: Option<&Next>) -> Checked {
         let owner = identity::owner(&self.cluster.server(machine(host)).disk);
-        let Some(owner) = owner.filter(|_| next == Some(&Next::Open)) else {
+        // A process that waits for a survivor has already decided about its data.
+        let awaits_survivor = matches!(
+            self.hosts.blocker(host),
+            Some(Blocker::Recovered(..) | Blocker::RecoveryLine(_))
+        );
+        let has_decided = awaits_survivor || matches!(next, Some(Next::Open(_)));
+        let Some(owner) = owner.filter(|_| has_decided) else {
             return Ok(());
         };
         let backed_up = self.backed_up_index(host, owner.cluster);
@@ -60,10 +66,8 @@ impl World {
         }
     }
 
-    /// Passes the lifecycle's hold to the next node of `host`.
-    pub(super) fn pass_hold(&mut self, host: usize) {
-        let lifecycle = self.hosts.host(host).lifecycle.as_ref();
-        let hold = lifecycle.expect("the process runs").hold();
+    /// Passes `hold` to the next node of `host`.
+    pub(super) fn pass_hold(&mut self, host: usize, hold: Option<Hold>) {
         let server = self.cluster.server_mut(machine(host));
         server.startup_hold = hold;
         let Some(hold) = hold else { return };
