@@ -114,9 +114,10 @@ pub(super) fn remaining_steps(outcome: &Outcome) -> BTreeMap<&String, &'static s
             "if it has missed an earlier recovery, run `quorate recover` on its machine first. Then start it \
              with its usual command.",
         ),
-        // Returning members could otherwise give the old cluster a quorum.
+        // Returning members could otherwise give the old cluster a quorum. While the recovered cluster is down,
+        // the command would not find it, and would create yet another one.
         None => Some(
-            "if its disk is empty, just start it once the recovered cluster is running. Otherwise, run \
+            "leave it stopped until the recovered cluster is running. Then, unless its disk is empty, run \
              `quorate recover` on its machine BEFORE you start it.",
         ),
     };
