@@ -127,6 +127,7 @@ def test_mistakes_are_refused_and_change_nothing(service):
 
     assert "never overwritten" in service.run(a, "init", "a=127.0.0.1", code=1).stderr
     assert "not an intact snapshot file" in service.operate(a, "snapshot", "save", "cluster.conf", code=1)
+    assert "is a directory" in service.operate(a, "snapshot", "save", "missing/", code=1)
     (a.folder / "link").symlink_to(a.data)
     for path in ["data/saved", "link/saved", f"../{a.folder.name}/data/saved"]:
         assert "inside the data directory" in service.operate(a, "snapshot", "save", path, code=1)

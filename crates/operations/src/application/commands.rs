@@ -168,7 +168,11 @@ async fn save_snapshot<M: Machine>(member: &Member<M>, file: &Path) -> anyhow::R
 /// Returns the absolute path of `file`, without `..` or symbolic links in its directory.
 fn resolve_directory(file: &Path) -> anyhow::Result<PathBuf> {
     let file = std::path::absolute(file)?;
-    let (Some(directory), Some(name)) = (file.parent(), file.file_name()) else {
+    // `file_name` ignores a trailing slash.
+    let name = file
+        .file_name()
+        .filter(|_| !file.as_os_str().as_encoded_bytes().ends_with(b"/"));
+    let (Some(directory), Some(name)) = (file.parent(), name) else {
         bail!(
             "{} is a directory; pass the path of the snapshot file",
             file.display()
