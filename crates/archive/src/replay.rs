@@ -24,6 +24,7 @@ use std::sync::Arc;
 
 use quorate_node::Machine;
 use quorate_node::codec::frame::ClusterId;
+use quorate_node::contract::CommandId;
 use quorate_node::replay::Replay;
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_raft::{Configuration, EntryId};
@@ -51,6 +52,11 @@ pub trait Workspace<M> {
     /// # Errors
     /// If the disk cannot be prepared.
     fn disk(&mut self) -> io::Result<Arc<dyn Disk>>;
+
+    /// The commands that the cluster has skipped, because they cannot be applied.
+    fn skipped_commands(&self) -> &[CommandId] {
+        &[]
+    }
 
     /// Opens an empty store for a machine that has one. It is called after [`Self::disk`].
     ///

@@ -133,6 +133,7 @@ impl OfflineState {
         }
         let corrected = directory.corrected().iter();
         let mut stopped = Stopped {
+            skipped_commands: &[],
             directory: &directory,
             salvage: (losses == Losses::Accepted).then_some(Replaying::rebuild as Rebuild<_>),
             notes: corrected

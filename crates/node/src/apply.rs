@@ -14,6 +14,8 @@ mod layered;
 mod queries;
 mod rescue;
 mod saving;
+mod scrubbing;
+mod skipping;
 mod storing;
 mod supervision;
 mod view;
@@ -26,12 +28,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_raft::{Configuration, Entry, EntryId, Event, Index, MemberKind, Payload, SnapshotMeta};
 
-use crate::contract::{ApplyError, Culprit, Effect, Machine, Pause, RestoreError, TooNew, is_own};
+use crate::contract::{
+    ApplyError, CommandId, CorruptStore, Culprit, Effect, Machine, Pause, RestoreError, TooNew, is_own,
+};
 use crate::saver::Retry;
 use crate::storage::{Damage, RecordStore, Snapshots, StorageError};
 pub use differing::{Reconciliation, Remedies};
 use queries::HeldQueries;
 pub use queries::{BackgroundWork, QueryFailure, ReleasedQueries};
+pub use skipping::CurrentCommand;
 use storing::Storing;
 pub(crate) use supervision::{Outcome, dispatch};
 pub use view::SnapshotPolicy;
@@ -154,11 +159,14 @@ pub enum ApplyFailure {
     #[error("{0}")]
     Refused(String),
     /// The machine's own store has failed.
-    #[error(
-        "the embedded store failed: {0}. Fix the cause and restart the member. If the store's files are \
-         corrupt, replace the member"
-    )]
+    #[error("the embedded store failed: {0}. Fix the cause and restart the member")]
     Store(String),
+    /// The files of the machine's own store are corrupt.
+    #[error(
+        "{0}. A managed member with peers replaces its data automatically. Restart any other member once. If that \
+         does not repair it, replace the member, or restore a backup if no other member has the data"
+    )]
+    CorruptStore(CorruptStore),
     /// The file of a snapshot cannot be opened.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -173,11 +181,21 @@ pub enum ApplyFailure {
 }
 
 impl ApplyFailure {
+    /// Classifies an error of the machine's own store.
+    #[must_use]
+    pub fn of_store(error: &io::Error) -> Self {
+        match CorruptStore::of(error) {
+            Some(corruption) => Self::CorruptStore(corruption.clone()),
+            None => Self::Store(error.to_string()),
+        }
+    }
+
     /// The damage that this failure reports, if it reports any.
     #[must_use]
     pub fn damage(&self) -> Option<Damage> {
         match self {
             Self::Storage(error) => error.damage(),
+            Self::CorruptStore(corruption) => Some(Damage::of_member(corruption.to_string())),
             Self::Restore { .. } => Some(Damage::of_member(self.to_string())),
             Self::Apply(_)
             | Self::Refused(_)
@@ -219,6 +237,9 @@ pub struct Applier<M: Machine, A> {
     /// Set while the snapshot that is owed waits for disk space.
     retry: Option<Retry>,
     remedies: Remedies,
+    current: CurrentCommand,
+    /// The commands that an operator has given up.
+    skipped: Vec<CommandId>,
     /// Set if the machine has a store.
     storing: Option<Storing>,
 }
@@ -285,6 +306,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             is_owed: false,
             retry: None,
             remedies: Remedies::default(),
+            current: CurrentCommand::new::<M>(),
+            skipped: Vec::new(),
         };
         // The snapshot at index 0 only names the first members. It has no state to restore.
         if start.id.index > Index::ZERO || has_store {
@@ -397,21 +420,19 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         match entry.payload {
             // A witness keeps no state: it only notes that there was a command.
             Payload::Command(_) if self.kind == MemberKind::Witness => {}
-            Payload::Command(command) => {
-                if let Some(storing) = &mut self.storing
-                    && (is_own(&command) || M::inner_command(&command).is_some())
-                {
-                    storing.uncommitted += command.len() as u64;
+            Payload::Command(command) if self.is_skipped(id, &command) => {
+                proposers.next_for(id).into_iter().for_each(P::lose);
+                if let Some(supervisor) = self.supervisor() {
+                    supervisor.warn(format!("skipped the command in entry {id}, as configured"));
                 }
+                // After this snapshot, a restart does not reach the command again.
+                self.is_owed = true;
+            }
+            Payload::Command(command) => {
                 let misses = self.misses();
-                let machine = &mut self.machine;
-                // Unwind safe: the node stops after a panic, so nobody sees a half-changed state.
-                let applied = catch_unwind(AssertUnwindSafe(|| dispatch(machine, id, command)));
-                let applied = applied.map_err(|told| match told.downcast::<Culprit>() {
-                    Ok(named) => ApplyFailure::PanickedIn { id, culprit: named.0 },
-                    Err(_) => ApplyFailure::Panicked(id),
-                })?;
+                let applied = self.execute(id, command)?;
                 if applied.is_err() && self.misses() > misses && self.rescue(id)? {
+                    self.current.set(None);
                     proposers.next_for(id).into_iter().for_each(P::lose);
                     return Ok(None);
                 }
@@ -443,6 +464,37 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             self.finish_entry()?;
         }
         Ok(answer)
+    }
+
+    /// Gives a command to the machine. The inner result is the machine's own.
+    fn execute(
+        &mut self,
+        id: EntryId,
+        command: Bytes,
+    ) -> Result<Result<Outcome<M::Response>, ApplyError>, ApplyFailure> {
+        if let Some(storing) = &mut self.storing
+            && (is_own(&command) || M::inner_command(&command).is_some())
+        {
+            storing.uncommitted += command.len() as u64;
+        }
+        self.current.set(Some((id, command.clone())));
+        let machine = &mut self.machine;
+        // Unwind safe: the node stops after a panic, so nobody sees a half-changed state.
+        let applied = catch_unwind(AssertUnwindSafe(|| dispatch(machine, id, command)));
+        if matches!(applied, Ok(Ok(_))) {
+            self.current.set(None);
+        } else {
+            // The application may have panicked or failed only because its store did. The command is not at fault then.
+            self.probe_store().inspect_err(|_| self.current.set(None))?;
+        }
+        applied.map_err(|told| match told.downcast::<Culprit>() {
+            Ok(named) => {
+                // A timer or a migration would also run at the next entry, so skipping this one would not help.
+                self.current.set(None);
+                ApplyFailure::PanickedIn { id, culprit: named.0 }
+            }
+            Err(_) => ApplyFailure::Panicked(id),
+        })
     }
 
     fn restore(&mut self, meta: &SnapshotMeta) -> Result<(), ApplyFailure> {

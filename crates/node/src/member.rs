@@ -11,7 +11,7 @@ use quorate_wal::Disk;
 
 use crate::admission::Admission;
 use crate::apply::{Applier, ApplyFailure, Reconciliation, Remedies, Respond, SnapshotPolicy};
-use crate::contract::Machine;
+use crate::contract::{CommandId, Machine};
 use crate::embedded_store::{ClaimError, claim};
 use crate::founding::{Founders, Founding};
 use crate::saver::Saver;
@@ -46,6 +46,8 @@ pub struct Settings {
     pub is_managed: bool,
     /// True if the member should resolve differences between the members' states instead of stopping.
     pub reconciles: bool,
+    /// The committed commands that an operator has given up.
+    pub skipped_commands: Vec<CommandId>,
     /// The members that a new cluster needs, if its store waits for an import.
     pub founders: Founders,
     /// See [`Node::with_learned_timeout`].
@@ -72,6 +74,7 @@ impl Settings {
             core,
             is_managed: false,
             reconciles: false,
+            skipped_commands: Vec::new(),
             founders: Founders::All,
             learns_timeout: false,
             snapshots: SnapshotPolicy::default(),
@@ -139,10 +142,7 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
         }
 
         if let Some(store) = machine.embedded_store() {
-            claim(store, opened.identity.incarnation.0, stored.last.index).map_err(|error| match error {
-                ClaimError::Store(_) => ApplyFailure::Store(error.to_string()),
-                ClaimError::Mismatch(_) => ApplyFailure::Refused(error.to_string()),
-            })?;
+            claim(store, opened.identity.incarnation.0, stored.last.index).map_err(claim_failure)?;
         }
 
         let disk: Arc<dyn Disk> = storage.guard();
@@ -159,6 +159,7 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
             applier.replay_first(Index(1));
         }
         let last = stored.last.index;
+        applier.skip_commands(&settings.skipped_commands);
         applier.set_remedies(Remedies {
             heals_alone: settings.is_managed,
             reconciliation: settings.reconciles.then_some(Reconciliation { node: id, last }),
@@ -195,6 +196,13 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
             receiver: Receiver::new(id, storage.snapshots()).with_progress(progress),
             storage,
         })
+    }
+}
+
+fn claim_failure(error: ClaimError) -> ApplyFailure {
+    match error {
+        ClaimError::Store(error) => ApplyFailure::of_store(&error),
+        ClaimError::Mismatch(_) => ApplyFailure::Refused(error.to_string()),
     }
 }
 

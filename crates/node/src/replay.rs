@@ -5,8 +5,8 @@ use std::sync::Arc;
 use quorate_raft::{Configuration, Entry, EntryId, Payload, SnapshotMeta};
 use quorate_segments::Segments;
 
-use crate::apply::{Applier, ApplyFailure, ApplyTask, Respond, SnapshotPolicy};
-use crate::contract::Machine;
+use crate::apply::{Applier, ApplyFailure, ApplyTask, CurrentCommand, Respond, SnapshotPolicy};
+use crate::contract::{CommandId, Machine};
 use crate::storage::Snapshots;
 
 /// A machine with its position in a log.
@@ -75,6 +75,16 @@ impl<M: Machine> Replay<M> {
             ..ApplyTask::default()
         };
         self.applier.process(task).map(drop)
+    }
+
+    /// Makes [`Self::apply`] skip these commands and their retries.
+    pub fn skip_commands(&mut self, commands: &[CommandId]) {
+        self.applier.skip_commands(commands);
+    }
+
+    /// Shows the command that [`Self::apply`] is applying, or has failed at.
+    pub fn current_command(&self) -> CurrentCommand {
+        self.applier.current_command()
     }
 
     /// The last entry in the state.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 pub use quorate_node::SnapshotPolicy;
 pub use quorate_node::codec::frame::ClusterId;
+use quorate_node::contract::CommandId;
 use quorate_node::founding::Founders;
 use quorate_node::startup::Hold;
 pub use quorate_node::startup::Start;
@@ -154,6 +155,8 @@ pub struct Config {
     /// Whether the node recovers from state divergence between members instead of stopping. See
     /// [`Config::reconcile`].
     pub reconciles: bool,
+    /// The committed commands that the node does not apply. See [`Config::skip_command`].
+    pub skipped_commands: Vec<CommandId>,
     /// The program that runs the node. Only Quorate's server sets it.
     #[doc(hidden)]
     pub host: Host,
@@ -279,6 +282,7 @@ impl Config {
             segment_bytes: crate::tuning::LOG_FILE_BYTES,
             observer: None,
             reconciles: false,
+            skipped_commands: Vec::new(),
             host: Host::Library,
             is_managed: false,
             has_listed_peers: false,
@@ -371,6 +375,19 @@ impl Config {
     #[must_use]
     pub fn reconcile(mut self) -> Self {
         self.reconciles = true;
+        self
+    }
+
+    /// Skips a committed command that no member can apply, because the state machine hangs, panics or fails in it. The
+    /// health status or the error message contains its ID. Retries of the command in the same term are skipped too.
+    ///
+    /// Restart every member with this setting. Do not skip a command that any member has ever applied, because it may
+    /// have been acknowledged. If the failure began with a new build, return to the previous build instead.
+    ///
+    /// Backup and restore operations also skip the command. Keep the setting while the continuous backup contains it.
+    #[must_use]
+    pub fn skip_command(mut self, command: CommandId) -> Self {
+        self.skipped_commands.push(command);
         self
     }
 

@@ -60,6 +60,10 @@ pub enum Stopped {
     /// which waits until the member may continue.
     #[error("the node was stopped for a recovery")]
     Fenced,
+    /// The [embedded store](crate::store) is corrupt. In a managed cluster, call
+    /// [`Managed::start`](crate::managed::Managed::start) again to replace the data. Contains the error message.
+    #[error("the node stopped: {0}")]
+    Corrupt(Arc<str>),
 }
 
 impl Stopped {

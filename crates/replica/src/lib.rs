@@ -123,6 +123,7 @@ mod aliases;
 mod archive;
 mod changes;
 mod compat;
+mod hang;
 mod host;
 mod leading;
 mod metrics;
@@ -162,6 +163,7 @@ pub use machine::{
 };
 pub use overview::{MemberOverview, Overview};
 pub use quorate_node::application::large::{LargeStateMachine, Stored, Values};
+pub use quorate_node::contract::{CommandId, InvalidCommandId};
 pub use quorate_raft::NodeId;
 #[doc(inline)]
 pub use replica::{Consistency, Replica, termination};

@@ -423,13 +423,24 @@ impl<M: Machine> Replica<M> {
     /// unlocks the data directory. A [`StateMachine`](crate::StateMachine) is also saved in a final snapshot,
     /// so that no commands need to be replayed at the next startup.
     pub async fn shutdown(&self) -> Stopped {
-        self.step_down().await;
-        self.flush_archive().await;
-        self.shared.stop_signal.stop_in_good_order(Stopped::Shutdown);
+        self.begin_shutdown().await;
         self.closed().await
     }
 
-    /// Waits for SIGTERM or SIGINT, then calls [`Self::shutdown`].
+    /// Like [`Self::shutdown`], for a process that exits afterward. If the state machine spends 10 seconds in one
+    /// command, this returns [`Stopped::Failed`] without waiting for it, and the data directory stays locked.
+    pub async fn shutdown_for_exit(&self) -> Stopped {
+        self.begin_shutdown().await;
+        self.shared.closed_or_hung().await
+    }
+
+    async fn begin_shutdown(&self) {
+        self.step_down().await;
+        self.flush_archive().await;
+        self.shared.stop_signal.stop_in_good_order(Stopped::Shutdown);
+    }
+
+    /// Waits for SIGTERM or SIGINT, then calls [`Self::shutdown_for_exit`].
     ///
     /// This method installs signal handlers, so these signals no longer terminate the process. Return from
     /// `main` after the method completes.
@@ -438,7 +449,7 @@ impl<M: Machine> Replica<M> {
     /// Returns an error if the node stops for a reason other than a requested shutdown.
     pub async fn run_until_signal(&self) -> Result<(), Stopped> {
         let reason = tokio::select! {
-            () = termination() => self.shutdown().await,
+            () = termination() => self.shutdown_for_exit().await,
             reason = self.closed() => reason,
         };
         if reason == Stopped::Shutdown {

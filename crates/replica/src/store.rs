@@ -8,7 +8,9 @@
 use std::path::Path;
 use std::{fs, io};
 
-pub use quorate_node::contract::{Checkpoint, CommandEnd, CommandStart, Durability, Image, Row, Store};
+pub use quorate_node::contract::{
+    Checkpoint, CommandEnd, CommandStart, CorruptStore, Durability, Image, Row, Store,
+};
 pub(crate) use quorate_node::embedded_store::FOLDER;
 use quorate_wal::{copy_folder, inherit_owner};
 use tempfile::TempDir;

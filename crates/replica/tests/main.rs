@@ -27,4 +27,6 @@ mod queries;
 mod redb_store;
 mod segments;
 mod service;
+#[cfg(feature = "archive")]
+mod skipping;
 mod stores;

@@ -275,6 +275,7 @@ impl Server {
             core: self.config(profile),
             is_managed: self.is_managed,
             reconciles: false,
+            skipped_commands: Vec::new(),
             founders: Founders::All,
             learns_timeout: self.learns_timeout,
             snapshots: policy,

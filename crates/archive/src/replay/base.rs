@@ -50,6 +50,7 @@ pub(super) fn load_base<M: Machine>(
     download_snapshot(archive, base, &end, &snapshots, meter)?;
     // Any failure here counts as local, even if the machine rejects the snapshot's contents, so no older base is tried.
     replay.restore(end.meta).map_err(ArchiveError::local)?;
+    replay.skip_commands(workspace.skipped_commands());
 
     Ok(Replayed {
         members: Arc::clone(&replay.members),

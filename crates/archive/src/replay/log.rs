@@ -216,7 +216,15 @@ impl<M: Machine> LogReplay<'_, M> {
             if has_reached_revision(self.state, self.target) {
                 break;
             }
-            self.state.replay.apply(entry).map_err(ArchiveError::local)?;
+            if let Err(failure) = self.state.replay.apply(entry) {
+                // An operator needs the ID in order to skip the command.
+                let command = self.state.replay.current_command().id();
+                let note = command.map(|id| format!(". The command's ID is {id}"));
+                return Err(ArchiveError::local(format!(
+                    "{failure}{}",
+                    note.unwrap_or_default()
+                )));
+            }
             self.state.members = Arc::clone(&self.state.replay.members);
         }
         Ok(())

@@ -10,6 +10,7 @@ use quorate_raft::{EntryId, Index, SnapshotMeta};
 use sync_wrapper::SyncWrapper;
 
 use super::commit_budget::CommitBudget;
+use super::scrubbing::FoundCorruption;
 use super::{Applier, ApplyFailure, Respond, View};
 use crate::contract::{Checkpoint, Durability, Machine, Pause};
 use crate::embedded_store::mark::{Mark, memory_of};
@@ -37,6 +38,7 @@ pub(super) struct Storing {
     hashing: Option<SyncWrapper<Checkpoint>>,
     /// The snapshot that has a copy.
     copy: Option<StoreCopy>,
+    pub(super) corruption: Option<FoundCorruption>,
     /// The first error. The store is not used after it.
     failure: Option<io::Error>,
 }
@@ -56,9 +58,15 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// If the machine's store has failed. The node must stop.
     pub fn check_store(&self) -> Result<(), ApplyFailure> {
         match self.storing.as_ref().and_then(|it| it.failure.as_ref()) {
-            Some(error) => Err(ApplyFailure::Store(error.to_string())),
+            Some(error) => Err(ApplyFailure::of_store(error)),
             None => Ok(()),
         }
+    }
+
+    /// Like [`Self::check_store`], but also asks the store for a failure that it has not reported yet.
+    pub(super) fn probe_store(&mut self) -> Result<(), ApplyFailure> {
+        self.with_store(|_, machine| embedded_store::of(machine).check());
+        self.check_store()
     }
 
     /// The last entry that the machine's store was told to sync since this start. `None` without a store. Only the
@@ -99,9 +107,11 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         self.with_store(|storing, machine| {
             storing.owner = Mark::read(embedded_store::of(machine))?.map_or(0, |mark| mark.owner);
             storing.hashing = None;
+            storing.corruption = None;
             storing.copy = copy;
             if let Some(supervisor) = machine.supervisor() {
                 supervisor.on_store_opened();
+                supervisor.set_corruption(None);
             }
             Ok(())
         });

@@ -42,6 +42,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// these entries: what is lost is returned again later.
     pub fn tick(&mut self, tick: &Tick<'_>) -> Vec<Bytes> {
         self.tick_store(tick.passed);
+        if self.check_store().is_ok() {
+            self.scrub_store(tick);
+        }
         if self.check_store().is_err() {
             return Vec::new();
         }

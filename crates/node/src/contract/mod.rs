@@ -6,16 +6,18 @@
 //!
 //! A member calls a state machine only through these traits. This module depends on no other module of the crate.
 
+mod command_id;
 mod framing;
 mod machine;
 mod query;
 mod store;
 mod supervision;
 
+pub use command_id::{CommandId, InvalidCommandId};
 pub use framing::{pinned_index, without_stamp};
 pub use machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 pub use query::{Cancellation, QueryTask};
-pub use store::{Checkpoint, CommandEnd, CommandStart, Durability, Image, Row, Store, Swap};
+pub use store::{Checkpoint, CommandEnd, CommandStart, CorruptStore, Durability, Image, Row, Store, Swap};
 pub use supervision::{
     Difference, Effect, Pause, Program, ReadBack, Supervise, Tick, TooNew, begin_checked_snapshot,
 };

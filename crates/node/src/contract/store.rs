@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// An embedded transactional store, such as SQLite or redb, that holds a state machine's data. All methods are called
-/// from a single thread, and any error stops the node.
+/// from a single thread, and any error stops the node. Report corrupt files as a [`CorruptStore`].
 ///
 /// The methods with default implementations are optional. Implement [`Self::transaction_number`] and
 /// [`Self::rollback`] if the database allows it, because a failed migration cannot be undone without them.
@@ -72,6 +72,14 @@ pub trait Store: Swap + Send {
         false
     }
 
+    /// Lets the store search its files for corruption that its rows do not show, such as in an index. It is called many
+    /// times per second, and must not block. A member with the only copy of the data never calls it.
+    ///
+    /// After a [`CorruptStore`] from this method, the node keeps using the store until it can stop without an outage.
+    fn scrub(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Returns a physical copy of the store as of the last commit, which snapshots and backups then contain instead of
     /// rows. Like a checkpoint, the image is read while later transactions commit.
     fn image(&mut self) -> io::Result<Option<Image>> {
@@ -107,6 +115,33 @@ pub trait Store: Swap + Send {
     /// members whose engines differ.
     fn engine_version(&self) -> Option<String> {
         None
+    }
+}
+
+/// The error with which a [`Store`] reports that its files are corrupt. Convert it to an [`io::Error`] with `into`.
+///
+/// A managed member then replaces its data with a copy from another member. Do not use it for a failure that a copy
+/// would not repair, such as a full disk.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct CorruptStore(String);
+
+impl CorruptStore {
+    /// Creates the error. `problem` should name the file, and say what is wrong with it.
+    pub fn new(problem: impl Into<String>) -> Self {
+        Self(problem.into())
+    }
+
+    /// Returns the corruption that `error` reports, if it reports any.
+    #[must_use]
+    pub fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
+impl From<CorruptStore> for io::Error {
+    fn from(corruption: CorruptStore) -> Self {
+        Self::new(io::ErrorKind::InvalidData, corruption)
     }
 }
 

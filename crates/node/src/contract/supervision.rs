@@ -29,6 +29,9 @@ pub trait Supervise {
     /// Queues a warning for the operator.
     fn warn(&self, warning: String);
 
+    /// Shows corruption of the embedded store in the member's health, or clears it.
+    fn set_corruption(&self, detail: Option<String>);
+
     /// Describes the machine's current problems. `snapshot_consequence` introduces the cause of a failed snapshot.
     fn describe_troubles(&self, snapshot_consequence: &str) -> Vec<String>;
 

@@ -171,6 +171,22 @@ pub(super) fn take<M: Machine>(
     })
 }
 
+/// Returns the [image](Store::image) in the chunks of a snapshot, or `None` if the snapshot has none.
+///
+/// # Errors
+/// If the chunks cannot be read, or end before the image.
+pub fn image_in(chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> io::Result<Option<impl io::Read>> {
+    let mut reader = Reader {
+        chunks,
+        buffer: BytesMut::new(),
+    };
+    if !reader.has(WITH_IMAGE.len())? || reader.take(WITH_IMAGE.len())? != WITH_IMAGE {
+        return Ok(None);
+    }
+    let _memory = reader.part()?;
+    Ok(Some(reader))
+}
+
 /// Inserts the rows in several transactions. Only the last mark names an entry, so a crash repeats the installation.
 fn install_rows(store: &mut dyn Store, reader: &mut Reader<'_>, mark: &Mark) -> io::Result<()> {
     let mut uncommitted = 0;

@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut, Bytes};
 use quorate_raft::{EntryId, Index, Term};
 
 use super::{FOLDER, copy};
-use crate::contract::{Durability, Machine, RestoreError, Store, begin_checked_snapshot};
+use crate::contract::{CorruptStore, Durability, Machine, RestoreError, Store, begin_checked_snapshot};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mark {
@@ -27,13 +27,20 @@ pub(crate) struct Mark {
 
 impl Mark {
     pub(crate) fn read(store: &mut dyn Store) -> io::Result<Option<Self>> {
-        let damaged = || {
-            io::Error::other(
-                "the embedded store's commit metadata is corrupt or was written by a newer release",
-            )
+        let Some(bytes) = store.mark()? else {
+            return Ok(None);
         };
-        let bytes = store.mark()?;
-        bytes.map(|it| Self::decode(&it).ok_or_else(damaged)).transpose()
+        let is_newer = matches!(
+            bytes.strip_prefix(&MAGIC[..MAGIC.len() - 1]),
+            Some([2..=u8::MAX, ..])
+        );
+        match Self::decode(&bytes) {
+            Some(mark) => Ok(Some(mark)),
+            None if is_newer => Err(io::Error::other(
+                "the embedded store's commit metadata was written by a newer release",
+            )),
+            None => Err(CorruptStore::new("the embedded store's commit metadata is corrupt").into()),
+        }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

@@ -15,7 +15,7 @@ pub(crate) mod mark;
 
 use std::io;
 
-pub use copy::Copying;
+pub use copy::{Copying, image_in};
 pub use mark::{ClaimError, StoreMismatch, claim, resume};
 
 use crate::contract::{Machine, Store};

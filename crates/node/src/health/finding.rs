@@ -122,7 +122,10 @@ causes! {
          its running process may hold the only copy, so take a backup before you restart the member.";
     /// The state machine thread is not making progress.
     ApplyStuck = "apply_stuck",
-        "If the problem persists and the member's disk is healthy, restart the member.";
+        "If all members stay in the same command, restart all of them with a fixed state machine, or with that \
+         command's ID in `--skip-command` or `Config::skip_command`. Otherwise, if the problem persists and the \
+         member's disk is healthy, restart the member.",
+        server: "If the problem persists and the member's disk is healthy, restart the member.";
     /// The Raft thread is not making progress.
     LoopStuck = "loop_stuck",
         "If the problem persists and the member's disk is healthy, restart the member.";

@@ -13,7 +13,7 @@ use super::own::Timers;
 use super::report::{BackupReport, Hearing, Report, printable};
 use super::stale_leader::StaleLeader;
 use super::verdict::{MemberHealth, State, Verdict};
-use crate::contract::{Pause, Program};
+use crate::contract::{CommandId, Pause, Program};
 use crate::roster::shares_address;
 use crate::timeouts::MAX_SKEW;
 
@@ -50,6 +50,8 @@ pub struct Sample<'a> {
     pub disk_error: Option<&'a str>,
     /// The time for which the state machine has had work and finished none.
     pub apply_wait: Duration,
+    /// The command that it is applying, if that can be skipped.
+    pub command: Option<CommandId>,
     /// The work that explains this wait.
     pub pause: Option<Pause>,
     /// The time since the main loop last took its inputs.
@@ -81,6 +83,7 @@ impl<'a> Sample<'a> {
             space: None,
             disk_error: None,
             apply_wait: Duration::ZERO,
+            command: None,
             pause: None,
             loop_wait: Duration::ZERO,
             lost_proposals: 0,

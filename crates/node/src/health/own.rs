@@ -198,10 +198,13 @@ impl Waits {
                 let detail = format!("{} ({} elapsed)", pause.describe(), Span(self.apply_thread));
                 return (Cause::Paused, Effect::NotServing, detail);
             }
-            let detail = format!(
-                "has a stalled state machine: no progress for {}",
-                Span(self.apply_thread)
-            );
+            let wait = Span(self.apply_thread);
+            let detail = match sample.command {
+                Some(command) => {
+                    format!("has a stalled state machine: no progress in command {command} for {wait}")
+                }
+                None => format!("has a stalled state machine: no progress for {wait}"),
+            };
             (Cause::ApplyStuck, Effect::NotServing, detail)
         })
     }

@@ -36,6 +36,9 @@ pub struct MemberFlags {
     /// Accept data whose state has diverged. With start, this replaces the member's state with that of the majority
     #[arg(long)]
     pub reconcile: bool,
+    /// Skip a command that no member can apply. Pass the ID from `status` or from the error message on all members
+    #[arg(long, value_name = "ID")]
+    pub skip_command: Vec<quorate::CommandId>,
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -148,6 +151,7 @@ impl MemberFlags {
             cluster_file: FILE_NAME.into(),
             data_dir: None,
             reconcile: false,
+            skip_command: Vec::new(),
         }
     }
 
@@ -160,6 +164,7 @@ impl MemberFlags {
         }
         words.extend(self.data_dir.iter().map(|path| flag("--data-dir", path)));
         words.extend(self.reconcile.then(|| "--reconcile".to_owned()));
+        words.extend(self.skip_command.iter().map(|id| format!("--skip-command {id}")));
         words
     }
 }

@@ -31,6 +31,7 @@ impl<M: Machine> Member<M> {
 
         let mut config = application.config(&contents, path, data_dir)?;
         config.reconciles |= flags.reconcile;
+        config.skipped_commands.extend(&flags.skip_command);
         let file = MemberFile::new(path, contents, &flags.name, &config.data_dir)?;
         // The member list cannot supply the address of a member that is being removed.
         config
@@ -129,7 +130,7 @@ impl<M: Machine> Member<M> {
             let shutdown = async {
                 (&mut termination).await;
                 is_terminating = true;
-                node.shutdown().await
+                node.shutdown_for_exit().await
             };
             let stopped = tokio::select! {
                 // A stopped node also makes `serve` fail, which must not hide the reason.

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_archive::{Archive, ArchiveError, Goal, Moment, Point, Replayed, Watch, Workspace};
+use quorate_node::contract::CommandId;
 use quorate_node::storage::SET_ASIDE;
 use quorate_wal::{Disk, OsDisk};
 
@@ -63,8 +64,9 @@ impl Config {
         let staging = self.stage()?;
 
         let mut bytes = 0;
-        let scratch =
+        let mut scratch =
             Scratch::within(&staging.path()).map_err(|error| BackupError::file(&self.data_dir, error))?;
+        scratch.skipped_commands.clone_from(&self.skipped_commands);
         let machine = || self.for_replay(machine());
         let state = scratch.replay(&archive, goal, machine, &mut |progress| {
             bytes = progress.done;
@@ -162,7 +164,10 @@ pub fn planned_end(error: &ArchiveError, rebuild: &Rebuild) -> Option<(Moment, S
 
 /// The working directory of a restore, which is deleted on drop. It is private, because it holds decrypted data.
 #[derive(Debug)]
-pub struct Scratch(PathBuf);
+pub struct Scratch {
+    path: PathBuf,
+    skipped_commands: Vec<CommandId>,
+}
 
 impl Scratch {
     /// Creates the directory. Deletes whatever is at `path`, such as the files of a restore that crashed.
@@ -172,7 +177,10 @@ impl Scratch {
     pub fn at(path: PathBuf) -> io::Result<Self> {
         remove(&path)?;
         DirBuilder::new().mode(0o700).create(&path)?;
-        Ok(Self(path))
+        Ok(Self {
+            path,
+            skipped_commands: Vec::new(),
+        })
     }
 
     /// Creates the directory in a data directory that is about to be filled.
@@ -188,7 +196,7 @@ impl Scratch {
     /// The path of the directory.
     #[must_use]
     pub fn path(&self) -> &Path {
-        &self.0
+        &self.path
     }
 
     /// Restores a state, whose segments are in this directory.
@@ -202,8 +210,12 @@ impl Scratch {
         machine: impl Fn() -> M,
         watch: &mut Watch<'_>,
     ) -> Result<Replayed<M>, ArchiveError> {
-        let folder = self.0.join("state");
-        let state = archive.replay(goal, &mut ReplayDirectory { folder, machine }, watch)?;
+        let mut workspace = ReplayDirectory {
+            folder: self.path.join("state"),
+            machine,
+            skipped_commands: &self.skipped_commands,
+        };
+        let state = archive.replay(goal, &mut workspace, watch)?;
         if state.skips_writes {
             tracing::warn!("{SKIPS_WRITES}");
         }
@@ -214,20 +226,25 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         // Errors are ignored. Leftover files hold decrypted data, but only the owner can access the directory.
-        let _ = remove(&self.0);
-        if let Some(parent) = self.0.parent().filter(|parent| parent.ends_with(SET_ASIDE)) {
+        let _ = remove(&self.path);
+        if let Some(parent) = self.path.parent().filter(|parent| parent.ends_with(SET_ASIDE)) {
             // Not recursive, because `set-aside` may also hold a member's earlier data.
             let _ = fs::remove_dir(parent);
         }
     }
 }
 
-struct ReplayDirectory<F> {
+struct ReplayDirectory<'a, F> {
     folder: PathBuf,
     machine: F,
+    skipped_commands: &'a [CommandId],
 }
 
-impl<M: Machine, F: Fn() -> M> Workspace<M> for ReplayDirectory<F> {
+impl<M: Machine, F: Fn() -> M> Workspace<M> for ReplayDirectory<'_, F> {
+    fn skipped_commands(&self) -> &[CommandId] {
+        self.skipped_commands
+    }
+
     fn machine(&mut self) -> M {
         (self.machine)()
     }

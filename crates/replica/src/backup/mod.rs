@@ -45,7 +45,7 @@ pub use restore::verify;
 pub use {
     install::Restoration,
     quorate_node::replay::Replay,
-    restore::copy_records,
+    restore::{copy_records, with_image},
     staging::{Staging, refuse_unless_empty},
     stopped::{Rebuild, Stopped, Unreadable},
 };

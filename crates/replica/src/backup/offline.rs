@@ -14,7 +14,7 @@ use crate::config::ClusterId;
 use crate::machine::Machine;
 use crate::sessions::Command;
 use crate::storage::{self, OfflineDirectory, OfflineError};
-use crate::{Setup, cluster_id, store};
+use crate::{CommandId, Setup, cluster_id, store};
 
 /// Selects which Raft log entries to include when backing up a stopped node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,8 +32,8 @@ impl<M: Machine> Setup<M> {
     /// Backs up a stopped node's state to `file`, blocking until the backup is complete.
     ///
     /// This method replays the committed commands that follow the latest snapshot, so use the application
-    /// version that last ran on the node. The data directory is not modified. To back up a running node, use
-    /// [`Replica::backup`](crate::Replica::backup).
+    /// version that last ran on the node, and [skip](crate::Config::skip_command) any command in which it hangs. The
+    /// data directory is not modified. To back up a running node, use [`Replica::backup`](crate::Replica::backup).
     ///
     /// # Errors
     /// Returns an error if the data directory is in use, is corrupt or was written by a different kind of
@@ -58,7 +58,7 @@ impl<M: Machine> Setup<M> {
                 "failed to copy the embedded store to the backup directory: {error}"
             ))
         })?;
-        let (mut replay, header) = replay(path, &directory, machine, entries)?;
+        let (mut replay, header) = replay(path, &directory, machine, entries, &self.config.skipped_commands)?;
         let segments = replay.segments();
         let last = header.last;
         let machine = replay.commit().map_err(|error| failed(&error))?;
@@ -76,8 +76,10 @@ impl<M: Machine> Setup<M> {
 pub(crate) fn read_stopped<M: Machine>(
     path: &Path,
     machine: M,
+    skipped_commands: &[CommandId],
 ) -> Result<(Replay<M>, ClusterId), BackupError> {
-    replay(path, &open(path)?, machine, Entries::All).map(|(replay, header)| (replay, header.cluster))
+    let (replay, header) = replay(path, &open(path)?, machine, Entries::All, skipped_commands)?;
+    Ok((replay, header.cluster))
 }
 
 fn replay<M: Machine>(
@@ -85,6 +87,7 @@ fn replay<M: Machine>(
     directory: &OfflineDirectory,
     mut machine: M,
     entries: Entries,
+    skipped_commands: &[CommandId],
 ) -> Result<(Replay<M>, Header), BackupError> {
     let failed = |problem: Unreadable| BackupError::directory(path, problem);
     // The backup does not depend on the identity, which may be what is damaged.
@@ -103,6 +106,7 @@ fn replay<M: Machine>(
     let mut stopped = Stopped {
         directory,
         salvage: None,
+        skipped_commands,
         notes: Vec::new(),
     };
     let replay = stopped.replay(machine, entries).map_err(failed)?;

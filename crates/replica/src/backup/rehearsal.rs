@@ -73,7 +73,8 @@ fn rehearse<M: Machine>(mut machine: M, file: &Path, directory: &Path) -> Result
     let config = Config::new(1).peers([(1, "localhost:1")]).data_dir(directory);
     config.restore(file)?;
     store::open(&mut machine, directory)?;
-    let (mut replay, _cluster) = read_stopped(directory, machine).map_err(|error| explain(file, error))?;
+    let (mut replay, _cluster) =
+        read_stopped(directory, machine, &[]).map_err(|error| explain(file, error))?;
 
     let last = replay.last();
     let id = EntryId::new(last.index.next(), last.term);

@@ -5,6 +5,7 @@ use std::io::{self, BufReader, Seek};
 use std::path::Path;
 
 use bytes::Bytes;
+use quorate_node::embedded_store::image_in;
 use quorate_node::storage::ancestry::{self, Ancestry};
 use quorate_node::tuning::CHUNK_BYTES;
 use quorate_raft::{EntryId, Index, Term};
@@ -42,6 +43,31 @@ pub fn verify(file: impl AsRef<Path>) -> Result<Backup, BackupError> {
     let path = file.as_ref();
     let file = File::open(path).map_err(|error| BackupError::file(path, error))?;
     Ok(check(&file).map_err(|error| unreadable(path, error))?.0)
+}
+
+/// Passes the [image](crate::store::Image) in a backup file to `read`, or `None` if the backup has no image.
+///
+/// # Errors
+/// Returns the same errors as [`verify`].
+pub fn with_image<T>(
+    path: &Path,
+    read: impl FnOnce(Option<&mut dyn io::Read>) -> Result<T, BackupError>,
+) -> Result<T, BackupError> {
+    let mut file = File::open(path).map_err(|error| BackupError::file(path, error))?;
+    check(&file).map_err(|error| unreadable(path, error))?;
+    file.rewind().map_err(|error| BackupError::file(path, error))?;
+    let (mut reader, _header) =
+        Reader::begin(BufReader::new(file)).map_err(|error| unreadable(path, error))?;
+
+    let chunks = std::iter::from_fn(|| match reader.next() {
+        Ok(Some(Block::Chunk(chunk))) => Some(Ok(chunk)),
+        // A machine with records has no store.
+        Ok(Some(Block::Record(..)) | None) => None,
+        Err(error) => Some(Err(io::Error::other(error))),
+    });
+    let mut chunks = chunks.fuse();
+    let mut image = image_in(&mut chunks).map_err(|error| BackupError::file(path, error))?;
+    read(image.as_mut().map(|image| image as _))
 }
 
 impl Config {

@@ -9,6 +9,8 @@ use quorate_raft::{Configuration, Entry, EntryId, Index, Payload, SnapshotMeta};
 use quorate_segments::Segments;
 
 use super::Entries;
+use crate::CommandId;
+use crate::hang::{self, skip_advice};
 use crate::machine::Machine;
 use crate::storage::{OfflineDirectory, StorageError};
 
@@ -19,6 +21,8 @@ pub struct Stopped<'a, M> {
     /// `None` if missing data is refused. Otherwise whatever is readable is used, and this function rebuilds the
     /// machine from its records if it cannot be restored from a snapshot's chunks.
     pub salvage: Option<Rebuild<M>>,
+    /// The commands that are not replayed.
+    pub skipped_commands: &'a [CommandId],
     /// The problems that were found, as sentences.
     pub notes: Vec<String>,
 }
@@ -50,6 +54,7 @@ impl<M: Machine> Stopped<'_, M> {
     /// See [`Unreadable`].
     pub fn replay(&mut self, machine: M, entries: Entries) -> Result<Replay<M>, Unreadable> {
         let mut replay = self.beginning(machine)?;
+        replay.skip_commands(self.skipped_commands);
         let committed = self.directory.committed()?;
         if let Some(damage) = self.directory.damage() {
             self.lose(format!("the write-ahead log is corrupt: {damage}"))?;
@@ -59,7 +64,7 @@ impl<M: Machine> Stopped<'_, M> {
             Ok(last) => last.index.min(committed),
             Err(contradiction) => self.lose(contradiction.to_string()).map(|()| Index::ZERO)?,
         };
-        self.go_on(&mut replay, end)?;
+        hang::warn_during(replay.current_command(), || self.go_on(&mut replay, end))?;
         // The directory knows that these entries were committed, so they were once in it.
         if replay.last().index < committed {
             self.lose(format!(
@@ -156,7 +161,12 @@ impl<M: Machine> Stopped<'_, M> {
                 if entry.payload == Payload::Stripped {
                     return Err(Unreadable::Witness);
                 } else if let Err(failure) = replay.apply(entry) {
-                    return self.lose(failure.to_string());
+                    // The server's machine has no kind, and the server has no setting that skips a command.
+                    let command = replay
+                        .current_command()
+                        .id()
+                        .filter(|_| replay.machine().kind().is_some());
+                    return self.lose(format!("{failure}{}", skip_advice(command)));
                 }
             }
         }

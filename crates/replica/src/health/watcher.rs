@@ -18,6 +18,7 @@ use tokio::sync::watch;
 
 use super::finding_log::FindingLog;
 use super::{Board, DiskActivity};
+use crate::apply::CurrentCommand;
 use crate::archive::Archiving;
 use crate::clock::{ClockReading, read_clocks};
 use crate::codec::MemberContext;
@@ -56,6 +57,7 @@ pub(crate) struct Sources<W> {
     pub(crate) has_log_reserve: Arc<AtomicBool>,
     pub(crate) snapshots: Snapshots,
     pub(crate) apply: Arc<Queue<W>>,
+    pub(crate) current_command: CurrentCommand,
     /// The number of ticks of the main loop. If it stops growing, the loop hangs.
     pub(crate) ticks: Arc<AtomicU64>,
     pub(crate) supervision: Option<Arc<Supervision>>,
@@ -194,6 +196,9 @@ impl<W> Watcher<W> {
         let apply_wait = self
             .apply
             .since(batch.map(|batch| (batch, status.applied_index)), now);
+        // Only an application can skip a command, and only a stall is worth its checksum.
+        let is_named = self.host == Host::Library && apply_wait >= TICK;
+        let command = is_named.then(|| self.sources.current_command.id()).flatten();
         let disk_error = self.sources.disk.probe_error.lock().clone();
         let (archived_index, backup) = self
             .sources
@@ -208,6 +213,7 @@ impl<W> Watcher<W> {
             space,
             disk_error: disk_error.as_deref(),
             apply_wait: batch.map_or(Duration::ZERO, |_| apply_wait),
+            command,
             pause: self
                 .sources
                 .supervision

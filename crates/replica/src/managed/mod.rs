@@ -259,9 +259,9 @@ impl Managed {
     /// Returns `true` if the application should call [`Self::start`] again after the node stopped for the
     /// given reason.
     ///
-    /// This is the case if the member needs a new member ID, if its volume was mounted after startup, or if
-    /// another member may have bootstrapped a new cluster to recover from quorum loss. It is also the case
-    /// if a [recovery](crate::recovery) has stopped the node.
+    /// This is the case if the member needs a new member ID or a new copy of its corrupt store, if its volume was
+    /// mounted after startup, or if another member may have bootstrapped a new cluster to recover from quorum loss. It
+    /// is also the case if a [recovery](crate::recovery) has stopped the node.
     #[must_use]
     pub fn comes_back(&self, stopped: &Stopped) -> bool {
         // The reconciler may hold the lock while a disk hangs, and the caller must not block on that. The next start
@@ -275,6 +275,7 @@ impl Managed {
             Stopped::Shutdown => return false,
             Stopped::DirectoryReplaced(_) | Stopped::Fenced => return true,
             Stopped::Removed(_) => Stop::Removed,
+            Stopped::Corrupt(_) => Stop::Corrupt,
             Stopped::Recovered(address) => Stop::Recovered(address.to_string()),
             Stopped::Failed(_)
             | Stopped::QueryPanicked

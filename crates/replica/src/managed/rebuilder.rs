@@ -59,7 +59,7 @@ impl<M: Machine> Rebuilder<M> {
         // That has only copied the bytes, which another application may have written.
         let mut machine = config.for_replay((self.machine)());
         let _copy = crate::store::open_copy(&mut machine, into, into)?;
-        match read_stopped(into, machine) {
+        match read_stopped(into, machine, &[]) {
             Ok(_) => Ok(()),
             Err(BackupError::Directory { problem, .. }) => {
                 Err(format!("this application cannot load the file: {problem}").into())
@@ -123,7 +123,7 @@ pub(super) fn recover_from_directory<M: Machine>(
     let mut machine = config.for_replay(machine);
     // The replay writes to an embedded store. It gets a copy, so that the original survives a discarded recovery.
     let _copy = crate::store::open_copy(&mut machine, from, &config.data_dir)?;
-    let (replay, old_cluster) = match read_stopped(from, machine) {
+    let (replay, old_cluster) = match read_stopped(from, machine, &config.skipped_commands) {
         Err(error @ BackupError::Directory { .. }) => return Err(CorruptSource(error.to_string()).into()),
         replayed => replayed?,
     };

@@ -17,6 +17,7 @@ use crate::apply::{Applier, ApplyFailure};
 use crate::archive::Archiving;
 use crate::config::Observer;
 use crate::driver::DriverInput;
+use crate::host::Host;
 use crate::machine::{Machine, SnapshotError};
 use crate::queue::Taken;
 use crate::storage::{LogReader, ProgressFile, Snapshots, StorageError};
@@ -26,6 +27,7 @@ pub(super) struct ApplyLoop<M: Machine> {
     pub(super) applier: Applier<M, Asker<M>>,
     pub(super) queues: Arc<Queues<M>>,
     pub(super) snapshots: Snapshots,
+    pub(super) host: Host,
     /// `None` if the machine has no supervisor.
     pub(super) supervising: Option<Supervising>,
     /// `None` without a continuous backup.
@@ -43,7 +45,10 @@ pub(super) struct ApplyLoop<M: Machine> {
 impl<M: Machine> ApplyLoop<M> {
     pub(super) fn run(&mut self) {
         if let Err(error) = self.serve() {
-            self.queues.stop_signal.fail_to_apply(error);
+            // The server has no setting that skips a command.
+            let command = self.applier.current_command().id();
+            let command = command.filter(|_| self.host == Host::Library);
+            self.queues.stop_signal.fail_to_apply(error, command);
             // Callers that wait for this work learn that the node has stopped.
             self.queues.apply.abandon();
         }

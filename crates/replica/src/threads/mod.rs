@@ -125,6 +125,8 @@ pub(crate) struct Running<M: Machine> {
     pub(crate) directory: Option<Arc<OsDisk>>,
     disk: DiskWatch,
     pub(crate) ended: watch::Receiver<bool>,
+    /// Set if the node cannot end, because the state machine hangs.
+    hang: watch::Receiver<Option<String>>,
     /// True while the core has an election hold.
     pub(crate) is_held: watch::Receiver<bool>,
 }
@@ -164,6 +166,7 @@ impl<M: Machine> Running<M> {
         engine_version: Option<String>,
         disk: Arc<DiskActivity>,
         main: &MainLoop<M>,
+        workers: &Workers<M>,
     ) -> Sources<ApplyWork<M>> {
         let inbox = Arc::clone(&self.inbox);
         let space_inbox = Arc::clone(&self.inbox);
@@ -181,6 +184,7 @@ impl<M: Machine> Running<M> {
             has_log_reserve: Arc::clone(&self.disk.has_log_reserve),
             snapshots: self.disk.snapshots.clone(),
             apply: Arc::clone(&self.apply),
+            current_command: workers.current_command(),
             ticks: Arc::clone(&main.ticks),
             supervision: self.supervision.clone(),
             archiving: self.archiving.clone(),
@@ -194,6 +198,17 @@ impl<M: Machine> Running<M> {
             every: config.tick,
             last: std::time::Instant::now(),
         })
+    }
+
+    /// Like [`Self::closed`], but gives up if the state machine hangs, because its thread cannot be interrupted.
+    pub(crate) async fn closed_or_hung(&self) -> Stopped {
+        let mut hang = self.hang.clone();
+        let hung = async { hang.wait_for(Option::is_some).await.ok()?.clone() };
+        tokio::select! {
+            biased;
+            reason = self.closed() => reason,
+            Some(message) = hung => Stopped::Failed(message.into()),
+        }
     }
 
     /// Waits until all threads have ended and the directory is unlocked.
@@ -315,8 +330,7 @@ pub(crate) fn start<M: Machine>(
     let archiving = Archiving::open(&config, identity, machine.kind(), &disk, &storage)?;
     let hold = archiving.as_ref().map(|archiving| archiving.hold());
     let member = start_member(&config, &network, hold, &disk, (storage, opened), machine)?;
-    let storage = member.storage;
-    let mut applier = member.applier;
+    let (storage, mut applier) = (member.storage, member.applier);
 
     let queues = Queues::new(&config);
     let mut workers = Workers::new(&queues, lock, archiving);
@@ -358,11 +372,12 @@ pub(crate) fn start<M: Machine>(
         directory,
         disk: workers.watch_disk(&storage),
         ended,
+        hang: workers.hang.subscribe(),
         is_held: main.watch_hold(),
     };
     workers.supervising = running.supervising(&config);
     let transport = workers.start(&config, storage, applier, member.saver, connection.carrier)?;
-    let sources = running.sources(connection.reports, engine_version, activity, &main);
+    let sources = running.sources(connection.reports, engine_version, activity, &main, &workers);
     let thread = NodeThread {
         health: HealthThreads::start(&config, sources, disk, &running)?,
         transport,
@@ -392,6 +407,7 @@ fn start_member<M: Machine>(
         core: core_config(config)?,
         is_managed: config.is_managed,
         reconciles: config.reconciles,
+        skipped_commands: config.skipped_commands.clone(),
         founders: config.founders,
         learns_timeout: config.learns_timeout(),
         snapshots: config.snapshots,

@@ -77,7 +77,7 @@ fn open_store(config: &Config, network: &PeerNetwork, machine: &mut impl Machine
     };
     opened.map_err(|error| StartError::State {
         directory: config.data_dir.clone(),
-        source: ApplyFailure::Store(error.to_string()),
+        source: ApplyFailure::of_store(&error),
     })
 }
 

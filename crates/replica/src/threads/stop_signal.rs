@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::inbox::Inbox;
+use crate::CommandId;
 use crate::apply::ApplyFailure;
 use crate::error::Stopped;
+use crate::hang::skip_advice;
 use crate::machine::{ApplyError, Machine};
 
 /// The reason why the node ends. The first one is kept.
@@ -54,7 +56,7 @@ impl<M: Machine> StopSignal<M> {
                 | Stopped::MigrationFailed(_) => {
                     tracing::info!("shutting down node")
                 }
-                Stopped::Failed(why) | Stopped::DirectoryReplaced(why) => {
+                Stopped::Failed(why) | Stopped::Corrupt(why) | Stopped::DirectoryReplaced(why) => {
                     tracing::error!(%why, "stopping node")
                 }
                 Stopped::Removed(why) => tracing::warn!(%why, "stopping node"),
@@ -85,27 +87,30 @@ impl<M: Machine> StopSignal<M> {
 
     /// Ends the node because of a failure.
     pub(crate) fn fail(&self, why: &dyn std::fmt::Display) {
-        self.fail_with(why.to_string(), None);
+        self.fail_with(Stopped::Failed(why.to_string().into()), None);
     }
 
-    fn fail_with(&self, message: String, apply_error: Option<ApplyError>) {
+    fn fail_with(&self, reason: Stopped, apply_error: Option<ApplyError>) {
         // Work that is finished after a shutdown can fail too, and may leave the state half changed.
         self.is_in_good_order.store(false, Ordering::SeqCst);
-        self.seal_with(Stopped::Failed(message.into()), apply_error);
+        self.seal_with(reason, apply_error);
     }
 
     /// Ends the node because of a failure in its data directory. The message names the directory.
     pub(crate) fn fail_on_disk(&self, error: &(dyn std::error::Error + 'static)) {
-        self.fail_with(self.describe(error), None);
+        self.fail_with(Stopped::Failed(self.describe(error).into()), None);
     }
 
     /// Like [`Self::fail_on_disk`], but also records the error that the state machine returned, if there is one.
-    pub(crate) fn fail_to_apply(&self, failure: ApplyFailure) {
-        let message = self.describe(&failure);
+    /// `command` is set if the operator could skip the failed command.
+    pub(crate) fn fail_to_apply(&self, failure: ApplyFailure, command: Option<CommandId>) {
+        let message = format!("{}{}", self.describe(&failure), skip_advice(command)).into();
         if let ApplyFailure::Apply(error) = failure {
-            self.fail_with(message, Some(error));
+            self.fail_with(Stopped::Failed(message), Some(error));
+        } else if let ApplyFailure::CorruptStore(_) = failure {
+            self.fail_with(Stopped::Corrupt(message), None);
         } else {
-            self.fail_with(message, None);
+            self.fail_with(Stopped::Failed(message), None);
         }
     }
 

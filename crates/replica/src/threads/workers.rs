@@ -1,13 +1,15 @@
 //! The threads beside the loop: they own the log and the state machine, and end in order.
 
-use std::sync::Arc;
+use std::convert::Infallible;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
 use parking_lot::Mutex;
 use quorate_node::saver::Saver;
 use quorate_wal::DirLock;
+use tokio::sync::watch;
 
 use super::log::{LogLoop, Schedule};
 use super::loops::{ApplyLoop, SnapshotLoop, read_log};
@@ -17,10 +19,11 @@ use super::requests::Asker;
 use super::segments::{self, SegmentLoop};
 use super::supervising::Supervising;
 use super::{DiskWatch, PeerWork, spawn_guarded};
-use crate::apply::Applier;
+use crate::apply::{Applier, CurrentCommand};
 use crate::archive::Archiving;
 use crate::config::Config;
 use crate::error::StartError;
+use crate::hang;
 use crate::health::FileWatcher;
 use crate::local::LocalStopper;
 use crate::machine::Machine;
@@ -35,6 +38,10 @@ pub(super) struct Workers<M: Machine> {
     threads: Vec<JoinHandle<()>>,
     /// The apply loop, kept after its thread has ended in order to save a last snapshot.
     applied: Arc<Mutex<Option<ApplyLoop<M>>>>,
+    /// The apply thread's command, and a channel that disconnects when that thread ends.
+    applying: Option<(CurrentCommand, mpsc::Receiver<Infallible>)>,
+    /// Describes the command in which the apply thread hangs, while the node waits for that thread to end.
+    pub(super) hang: watch::Sender<Option<String>>,
     /// For the apply loop, until it is started.
     pub(super) supervising: Option<Supervising>,
     pub(super) archiving: Option<Arc<Archiving>>,
@@ -56,6 +63,8 @@ impl<M: Machine> Workers<M> {
             courier: None,
             threads: Vec::new(),
             applied: Arc::default(),
+            applying: None,
+            hang: watch::Sender::new(None),
             supervising: None,
             archiving,
             lock,
@@ -103,6 +112,7 @@ impl<M: Machine> Workers<M> {
             archiving: self.archiving.clone(),
             queues: Arc::clone(&queues),
             snapshots,
+            host: config.host,
             askers: Vec::new(),
             unreported: 0,
             applied: Arc::clone(&applied),
@@ -135,7 +145,10 @@ impl<M: Machine> Workers<M> {
 
     fn start_applying(&mut self, config: &Config, mut apply: ApplyLoop<M>) -> Result<(), StartError> {
         let ended = Arc::clone(&self.applied);
+        let (running, has_ended) = mpsc::channel();
+        self.applying = Some((apply.applier.current_command(), has_ended));
         self.watched(config, "apply", move || {
+            let _running = running;
             apply.run();
             // The loop is kept only for a final snapshot. Otherwise it is dropped here, with its waiting queries.
             if apply.supervising.is_some() && apply.queues.stop_signal.is_in_good_order() {
@@ -182,6 +195,11 @@ impl<M: Machine> Workers<M> {
         Ok(())
     }
 
+    pub(super) fn current_command(&self) -> CurrentCommand {
+        let (current, _) = self.applying.as_ref().expect("the threads have been started");
+        current.clone()
+    }
+
     /// Ends all threads, once the log and apply threads have finished their work.
     pub(super) fn end(&mut self) {
         self.courier = None;
@@ -193,6 +211,9 @@ impl<M: Machine> Workers<M> {
         self.queues.segments.abandon();
         self.queues.repairs.abandon();
         self.queues.queries.close();
+        if let Some((current, has_ended)) = &self.applying {
+            self.hang.send_replace(hang::wait_or_describe(current, has_ended));
+        }
         for thread in self.threads.drain(..) {
             // A panic has ended the node already.
             let _ = thread.join();

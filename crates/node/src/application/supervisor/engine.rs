@@ -361,6 +361,10 @@ impl<A: Application> Supervise for Supervisor<A> {
         self.effects.notices.tell(warning);
     }
 
+    fn set_corruption(&self, detail: Option<String>) {
+        self.effects.notices.set_trouble(Trouble::CorruptStore, detail);
+    }
+
     fn describe_troubles(&self, snapshot_consequence: &str) -> Vec<String> {
         self.effects.notices.describe_troubles(snapshot_consequence)
     }

@@ -75,6 +75,7 @@ pub(super) enum Trouble {
     Unwritable,
     Outputs,
     Migration,
+    CorruptStore,
     /// Some or all of the state is not compared. A correct machine can have this trouble and the following one.
     NotCompared,
     SlowTrial,

@@ -79,7 +79,7 @@ pub struct Lifecycle {
 
 #[derive(Debug, PartialEq, Eq)]
 enum UnusableData {
-    /// A node failed to start from the data. A peer may be able to repair it later.
+    /// A node failed to start from the data, or found its store corrupt. A peer may be able to repair it later.
     Corrupt,
     /// The member ID was given up, for example because the cluster has removed it.
     Outdated,

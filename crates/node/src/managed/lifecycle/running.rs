@@ -8,7 +8,8 @@
 //! # Invariants
 //!
 //! - The running node's data is only marked as unusable here, in memory. It is moved or deleted after the node has
-//!   stopped. A crash in between loses the mark, and the restarted node detects the reason again.
+//!   stopped. A crash in between loses the mark, and the restarted node detects the reason again. If its store has
+//!   repaired itself wrongly by then, a comparison with the other members detects that instead.
 //! - A node's files are marked for deletion only if its log is empty.
 //! - A round that finds that a survivor may have replaced the cluster proposes no membership change and deletes no old
 //!   data.
@@ -45,6 +46,8 @@ pub enum Stop {
     Removed,
     /// The survivor at this address has refused the node's connection, because it has recovered the cluster.
     Recovered(String),
+    /// The state machine's embedded store is corrupt.
+    Corrupt,
     /// The node has failed, or its data directory was found to be an outdated copy.
     Failed,
 }
@@ -266,6 +269,13 @@ impl Lifecycle {
         // The operator has removed this member from the file, so no leader would add it again.
         if wanted.named(&self.name).is_none() {
             return false;
+        }
+
+        // A start would not find the corruption again, because it does not read the whole store. A sole member has no
+        // peer to get the data from.
+        if stop == Stop::Corrupt && !running.progress.is_retired() && wanted.members().len() > 1 {
+            self.unusable.get_or_insert(UnusableData::Corrupt);
+            return true;
         }
 
         // A removed ID is never added again. A retired directory is known to be an outdated copy, which may have lost

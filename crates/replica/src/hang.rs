@@ -1,0 +1,54 @@
+//! Notices a state machine that hangs in one command, and tells the operator how to get past it.
+
+use std::convert::Infallible;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::time::Duration;
+
+use crate::CommandId;
+use crate::apply::CurrentCommand;
+
+/// Waits until `has_ended` is disconnected. Returns a message instead if one command takes too long.
+pub(crate) fn wait_or_describe(current: &CurrentCommand, has_ended: &Receiver<Infallible>) -> Option<String> {
+    loop {
+        let entry = current.entry();
+        if has_ended.recv_timeout(HUNG_AFTER) == Err(RecvTimeoutError::Disconnected) {
+            return None;
+        }
+        if let Some(entry) = entry.filter(|_| entry == current.entry()) {
+            let advice = skip_advice(current.id());
+            return Some(format!(
+                "the state machine is still applying entry {entry}{advice}"
+            ));
+        }
+    }
+}
+
+/// Runs `replay`, and logs a warning if it hangs.
+pub(crate) fn warn_during<T>(current: CurrentCommand, replay: impl FnOnce() -> T) -> T {
+    let (running, has_ended) = mpsc::channel();
+    let watch = move || {
+        if let Some(message) = wait_or_describe(&current, &has_ended) {
+            tracing::warn!("{message}");
+        }
+    };
+    // The replay works without this thread, which ends together with it.
+    let _ = std::thread::Builder::new()
+        .name("replay-watch".to_owned())
+        .spawn(watch);
+    let _running = running;
+    replay()
+}
+
+/// Returns the sentence that follows the error of a command that the state machine has failed at.
+pub(crate) fn skip_advice(command: Option<CommandId>) -> String {
+    let advice = |command| {
+        format!(
+            ". If no member has ever applied this command, you can skip it: pass its ID {command} to \
+             `--skip-command` or `Config::skip_command` on all members"
+        )
+    };
+    command.map(advice).unwrap_or_default()
+}
+
+/// A shutdown waits up to twice this time, which is still within the grace period of Kubernetes.
+const HUNG_AFTER: Duration = Duration::from_secs(10);
