@@ -37,6 +37,8 @@ pub(crate) struct Checkpointer {
     draining_since: Option<Instant>,
     /// The size at which a drain last failed. The limit applies again to the growth after that.
     undrained_bytes: u64,
+    /// The size of the WAL after the last commit.
+    wal_bytes: u64,
 }
 
 /// A read transaction of this crate, for a comparison or a snapshot. Unlike a query, it is never interrupted.
@@ -65,6 +67,7 @@ impl Checkpointer {
             max_background_bytes: u64::MAX,
             draining_since: None,
             undrained_bytes: 0,
+            wal_bytes: 0,
         })
     }
 
@@ -85,6 +88,11 @@ impl Checkpointer {
         self.draining_since.is_some() || (self.is_due && !self.has_scans())
     }
 
+    /// Returns true if readers have made the WAL grow to its limit.
+    pub(crate) fn is_at_limit(&self) -> bool {
+        self.is_due && self.wal_bytes >= self.max_wal_bytes
+    }
+
     /// Must be called between two transactions of the writer `db`. `connect` opens another writable connection.
     pub(crate) fn after_commit(
         &mut self,
@@ -93,6 +101,7 @@ impl Checkpointer {
     ) -> Result<(), StorageError> {
         let status = wal_status(db)?;
         let wal_bytes = status.frames * self.page_bytes;
+        self.wal_bytes = wal_bytes;
         self.is_due |= wal_bytes >= CHECKPOINT_BYTES.min(self.max_wal_bytes);
         if let Some(thread) = self.background.take_if(|thread| thread.is_finished()) {
             let result = thread

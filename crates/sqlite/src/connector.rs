@@ -1,5 +1,6 @@
 //! Opens connections. Every connection gets the application's functions, collations and settings.
 
+use std::ffi::CStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -9,17 +10,29 @@ use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::{Connection, OpenFlags};
 
 use crate::error::StorageError;
+use crate::files::Files;
 use crate::native;
 
-type OnConnect = dyn Fn(&Connection) -> rusqlite::Result<()> + Send + Sync;
+/// An application's function that configures a connection.
+pub(crate) type OnConnect = Arc<dyn Fn(&Connection) -> rusqlite::Result<()> + Send + Sync>;
 
 /// All paths must be absolute, because SQLite would interpret a relative one such as `file:a` or `:memory:`.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Connector {
-    pub(crate) on_connect: Vec<Arc<OnConnect>>,
+    on_connect: Vec<OnConnect>,
+    vfs: &'static CStr,
 }
 
 impl Connector {
+    /// Creates a connector whose connections keep their temporary files beside `files`.
+    pub(crate) fn new(files: &Files, on_connect: &[OnConnect]) -> Self {
+        native::install_error_log();
+        Self {
+            on_connect: on_connect.to_vec(),
+            vfs: native::vfs_for(files.directory()),
+        }
+    }
+
     /// Opens a connection for writing, and creates the file if it does not exist.
     pub(crate) fn read_write(&self, path: &Path) -> Result<Connection, StorageError> {
         self.open(
@@ -57,7 +70,7 @@ impl Connector {
 
     fn open(&self, path: &Path, access: OpenFlags) -> Result<Connection, StorageError> {
         let flags = access | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-        let mut db = Connection::open_with_flags_and_vfs(path, flags, native::vfs_name())?;
+        let mut db = Connection::open_with_flags_and_vfs(path, flags, self.vfs)?;
         db.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
         // Without `fullfsync`, macOS leaves synced writes in the drive's cache.
         db.execute_batch("PRAGMA foreign_keys = ON; PRAGMA fullfsync = ON")?;

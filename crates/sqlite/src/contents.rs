@@ -6,6 +6,7 @@
 //! Any change to the list or its encoding requires a new [`ROW_FORMAT`].
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::mpsc::{self, SyncSender};
 
 use quorate::store::{Checkpoint, Row};
@@ -14,13 +15,14 @@ use rusqlite::{Connection, ffi};
 
 use crate::checkpointer::Scan;
 use crate::error::{is_storage_error, sqlite_error};
+use crate::failure::Failure;
 use crate::schema::{self, Table, TableKind, quoted};
 
 /// Format 0 is that of the `sqlite.rs` example in release 0.2.1.
 pub(crate) const ROW_FORMAT: u32 = 1;
 
 /// Reads the contents on a separate thread, which exits when the iterator is dropped. An empty database has no rows.
-pub(crate) fn list(scan: Scan) -> io::Result<Checkpoint> {
+pub(crate) fn list(scan: Scan, database: PathBuf) -> io::Result<Checkpoint> {
     let (sender, receiver) = mpsc::sync_channel(QUEUED_BATCHES);
     std::thread::Builder::new()
         .name("sqlite-scan".to_owned())
@@ -32,7 +34,7 @@ pub(crate) fn list(scan: Scan) -> io::Result<Checkpoint> {
                 is_abandoned: false,
             };
             if let Err(error) = output.add_database(&scan.db) {
-                output.batch.push(Err(io::Error::other(error)));
+                output.batch.push(Err(Failure::new(error).in_database(&database)));
             }
             drop(scan);
             output.flush();

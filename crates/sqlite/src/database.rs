@@ -1,7 +1,6 @@
 //! An open database file: its writer, its commits and the maintenance between them.
 
 use std::fs::File;
-use std::io;
 use std::sync::{Arc, OnceLock};
 
 use quorate::store::{Checkpoint, Durability, Image};
@@ -10,7 +9,9 @@ use rusqlite::config::DbConfig;
 use crate::checkpointer::{Checkpointer, Scan, wal_status};
 use crate::connector::Connector;
 use crate::error::StorageError;
+use crate::failure::Failure;
 use crate::files::Files;
+use crate::integrity::{BackgroundCheck, Scrubber};
 use crate::readers::{Admission, Readers};
 use crate::vacuum::Vacuum;
 use crate::writer::Writer;
@@ -25,6 +26,14 @@ pub(crate) struct Environment {
     pub(crate) max_wal_bytes: u64,
 }
 
+impl Environment {
+    /// Opens a connection that sees the last commit, and that `checkpointer` does not interrupt.
+    fn scan(&self, checkpointer: &Checkpointer) -> Result<Scan, StorageError> {
+        let db = self.connector.pinned(&self.files.database())?;
+        Ok(checkpointer.register_scan(db))
+    }
+}
+
 /// The writer always has an open transaction. New queries run only while this value exists.
 pub(crate) struct Database {
     environment: Environment,
@@ -32,8 +41,9 @@ pub(crate) struct Database {
     checkpointer: Checkpointer,
     pub(crate) writer: Writer,
     vacuum: Vacuum,
+    scrubber: Scrubber,
     /// Corruption that the verification of an image has found.
-    corruption: Arc<OnceLock<String>>,
+    corruption: Arc<OnceLock<Failure>>,
     /// True if the open transaction was rolled back and executed again.
     is_redone: bool,
 }
@@ -50,6 +60,7 @@ impl Database {
             checkpointer: Checkpointer::new(writer.connection(), readers, environment.max_wal_bytes)?,
             vacuum: Vacuum::new(writer.connection())?,
             writer,
+            scrubber: Scrubber::new(),
             corruption: Arc::default(),
             is_redone: false,
         };
@@ -69,14 +80,27 @@ impl Database {
         Arc::clone(&self.environment.readers)
     }
 
-    pub(crate) fn check(&self) -> io::Result<()> {
+    pub(crate) fn check(&self) -> Result<(), StorageError> {
         match self.writer.failure().or(self.corruption.get()) {
-            Some(failure) => Err(io::Error::other(format!(
-                "{}: {failure}",
-                self.environment.files.database().display()
-            ))),
+            Some(failure) => Err(failure.clone().into()),
             None => Ok(()),
         }
+    }
+
+    pub(crate) fn scrub(&mut self) -> Result<(), StorageError> {
+        // The query's error alone proves nothing, because data can make a full-text table report corruption.
+        if self.environment.readers.take_corruption_report() {
+            self.scrubber.request();
+        }
+        // Unlike a snapshot, a check is not worth a full disk.
+        if self.checkpointer.is_at_limit() {
+            self.scrubber.postpone();
+        }
+        self.scrubber.poll(|| {
+            let scan = self.environment.scan(&self.checkpointer)?;
+            // The node decides when this finding stops the member, so it must not fail the next commit.
+            BackgroundCheck::start(scan, Arc::default())
+        })
     }
 
     pub(crate) fn commit(&mut self, mark: &[u8], durability: Durability) -> Result<(), StorageError> {
@@ -129,26 +153,28 @@ impl Database {
         self.vacuum.is_active() || self.checkpointer.has_work() || self.corruption.get().is_some()
     }
 
-    pub(crate) fn contents(&self) -> Result<Checkpoint, StorageError> {
-        Ok(contents::list(self.scan()?)?)
+    pub(crate) fn contents(&mut self) -> Result<Checkpoint, StorageError> {
+        // The rows say nothing about the indexes.
+        self.scrubber.request();
+        let scan = self.environment.scan(&self.checkpointer)?;
+        Ok(contents::list(scan, self.environment.files.database())?)
     }
 
     pub(crate) fn image(&self) -> Result<Image, StorageError> {
         // The writer holds the write lock, so all three connections see the same commit.
         let Environment { files, connector, .. } = &self.environment;
+        let scan = || self.environment.scan(&self.checkpointer);
         let wal_frames = wal_status(&connector.read_write(&files.database())?)?.frames;
-        Ok(Image {
-            pieces: Box::new(image::read(self.scan()?, &files.wal(), wal_frames)?),
-            verify: Box::new(image::verify(self.scan()?, Arc::clone(&self.corruption))?),
-        })
-    }
+        let pieces = image::read(scan()?, &files.wal(), wal_frames)?;
+        let check = BackgroundCheck::start(scan()?, Arc::clone(&self.corruption))?;
 
-    fn scan(&self) -> Result<Scan, StorageError> {
-        let db = self
-            .environment
-            .connector
-            .pinned(&self.environment.files.database())?;
-        Ok(self.checkpointer.register_scan(db))
+        let path = files.database();
+        let explain = move |error: StorageError| Failure::new(error).in_database(&path);
+        let explain_piece = explain.clone();
+        Ok(Image {
+            pieces: Box::new(pieces.map(move |piece| piece.map_err(&explain_piece))),
+            verify: Box::new(move || check.wait().map_err(|failure| explain(failure.into()))),
+        })
     }
 }
 

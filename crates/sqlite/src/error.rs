@@ -6,6 +6,8 @@ use std::num::NonZeroI32;
 use rusqlite::{ErrorCode, ffi};
 use serde::{Deserialize, Serialize};
 
+use crate::failure::Failure;
+
 /// A serializable form of [`rusqlite::Error`]. Use it in responses and answers if you use sessions or remote clients,
 /// which must encode them. The `?` operator performs the conversion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -153,20 +155,13 @@ pub(crate) enum StorageError {
     OnConnect(rusqlite::Error),
     #[error("SQLite {0} is not supported; use the SQLite that is bundled with rusqlite")]
     UnsupportedSqlite(&'static str),
-    #[error("the SQLite database is corrupt: {0}")]
+    #[error("{0}")]
     Corrupt(String),
+    /// A failure that was recorded earlier.
+    #[error(transparent)]
+    Recorded(#[from] Failure),
     #[error("the SQLite data in the snapshot is malformed, or was written by a newer release")]
     InvalidSnapshot,
-}
-
-impl From<StorageError> for io::Error {
-    fn from(error: StorageError) -> Self {
-        if let StorageError::Io(error) = error {
-            error
-        } else {
-            Self::other(error)
-        }
-    }
 }
 
 pub(crate) fn sqlite_error(code: i32, message: impl ToString) -> rusqlite::Error {
@@ -195,6 +190,15 @@ pub(crate) fn is_storage_failure(extended_code: i32) -> bool {
         | ffi::SQLITE_PROTOCOL => true,
         _ => false,
     }
+}
+
+/// Returns true for a storage failure that is in the database file itself.
+pub(crate) fn is_corruption(error: &rusqlite::Error) -> bool {
+    let is_about_contents = matches!(
+        error.sqlite_error_code(),
+        Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase)
+    );
+    is_about_contents && is_storage_error(error)
 }
 
 /// Applies [`is_storage_failure`] to an error from `rusqlite`.

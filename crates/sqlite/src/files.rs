@@ -23,6 +23,10 @@ impl Files {
         })
     }
 
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
     pub(crate) fn database(&self) -> PathBuf {
         self.directory.join(DATABASE)
     }
@@ -34,6 +38,20 @@ impl Files {
     /// The path at which a replacement database is built.
     pub(crate) fn incoming(&self) -> PathBuf {
         self.directory.join(INCOMING)
+    }
+
+    /// Makes the next start check the database, and rebuild its indexes if necessary.
+    pub(crate) fn request_repair(&self) -> io::Result<()> {
+        File::create(self.directory.join(NEEDS_REPAIR))?;
+        self.sync_directory()
+    }
+
+    pub(crate) fn is_repair_requested(&self) -> io::Result<bool> {
+        self.directory.join(NEEDS_REPAIR).try_exists()
+    }
+
+    pub(crate) fn clear_repair_request(&self) -> io::Result<()> {
+        remove_if_present(&self.directory.join(NEEDS_REPAIR))
     }
 
     /// Replaces the database with the incoming one. Neither may be open for writing.
@@ -96,6 +114,18 @@ impl Files {
     }
 }
 
+/// Returns true if `database` has a WAL or a rollback journal, which SQLite would apply to it.
+pub(crate) fn has_journal(database: &Path) -> io::Result<bool> {
+    for suffix in ["-wal", "-journal"] {
+        let mut journal = database.as_os_str().to_owned();
+        journal.push(suffix);
+        if Path::new(&journal).try_exists()? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 fn remove_if_present(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -106,4 +136,6 @@ fn remove_if_present(path: &Path) -> io::Result<()> {
 const DATABASE: &str = "state.db";
 const INCOMING: &str = "incoming.db";
 const COMPLETE: &str = "complete.db";
+/// An empty file. Losing it only postpones a repair, and a stale one only causes an unnecessary check.
+const NEEDS_REPAIR: &str = "needs-repair";
 const RESERVED_BYTES: u64 = 256 << 20;

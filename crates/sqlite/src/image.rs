@@ -22,14 +22,12 @@ use std::io::{self, Read, Write};
 use std::iter;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Arc, OnceLock, mpsc};
 
-use rusqlite::Connection;
 use zstd::bulk::{Compressor, Decompressor};
 
 use crate::checkpointer::Scan;
 use crate::connector::pragma_count;
-use crate::error::{StorageError, is_storage_error};
+use crate::error::StorageError;
 use crate::native::{self, MAX_PAGE_BYTES};
 
 /// Returns the pieces of an image. `wal_frames` is the length of the WAL at the commit that `scan` sees.
@@ -37,7 +35,7 @@ pub(crate) fn read(
     scan: Scan,
     wal: &Path,
     wal_frames: u64,
-) -> Result<impl Iterator<Item = io::Result<Vec<u8>>> + use<>, StorageError> {
+) -> Result<impl Iterator<Item = Result<Vec<u8>, StorageError>> + use<>, StorageError> {
     let page_bytes = pragma_count(&scan.db, "page_size")?;
     let length = page_bytes * pragma_count(&scan.db, "page_count")?;
     let wal = WalPages::index(File::open(wal)?, wal_frames, page_bytes)?;
@@ -48,7 +46,7 @@ pub(crate) fn read(
     let pieces = (0..length).step_by(BLOCK_BYTES).map(move |offset| {
         let block = &mut buffer[..piece_length(length - offset, BLOCK_BYTES)];
         read_block(&scan, &wal, offset, block)?;
-        compress(&mut compressor, block)
+        Ok(compress(&mut compressor, block)?)
     });
     Ok(iter::once(Ok(header)).chain(pieces))
 }
@@ -124,54 +122,6 @@ impl WalPages {
             page.copy_from_slice(&newer);
         }
         Ok(())
-    }
-}
-
-/// Starts checking the database's structure on a separate thread, because pages are copied without being parsed.
-///
-/// The returned function waits for the result, and dropping it cancels the check. A failure is also stored in
-/// `failure`, which stops the member.
-pub(crate) fn verify(
-    mut scan: Scan,
-    failure: Arc<OnceLock<String>>,
-) -> Result<impl FnOnce() -> io::Result<()> + use<>, StorageError> {
-    let interest = Arc::new(());
-    let watcher = Arc::downgrade(&interest);
-    scan.db
-        .progress_handler(10_000, Some(move || watcher.strong_count() == 0))?;
-
-    let (sender, receiver) = mpsc::channel();
-    std::thread::Builder::new()
-        .name("sqlite-verify".to_owned())
-        .spawn(move || {
-            let result = check_structure(&scan.db);
-            drop(scan);
-            if let Err(error) = &result {
-                failure.get_or_init(|| error.to_string());
-            }
-            let _ = sender.send(result);
-        })?;
-    Ok(move || {
-        let _interest = interest;
-        Ok(receiver.recv().map_err(io::Error::other)??)
-    })
-}
-
-/// Fails if a b-tree or the list of free pages is corrupt.
-///
-/// `quick_check` reports those first, with a fixed prefix. Its other findings can be caused by data that every member
-/// has. The connection cannot use virtual tables afterward.
-pub(crate) fn check_structure(db: &Connection) -> Result<(), StorageError> {
-    // A virtual table that cannot be opened would prevent the whole check. Shadow tables are still checked.
-    native::drop_modules(db);
-    let check = || db.query_row("PRAGMA main.quick_check(1)", [], |row| row.get::<_, String>(0));
-    match native::with_backward_read_ahead(check) {
-        Ok(report) => match report.strip_prefix("*** in database main ***") {
-            Some(problem) => Err(StorageError::Corrupt(problem.trim().to_owned())),
-            None => Ok(()),
-        },
-        Err(error) if is_storage_error(&error) => Err(error.into()),
-        Err(_) => Ok(()),
     }
 }
 

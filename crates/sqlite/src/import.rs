@@ -8,15 +8,24 @@ use rusqlite::Connection;
 
 use crate::connector::Connector;
 use crate::error::{Rejection, StorageError};
-use crate::files::Files;
+use crate::failure::Failure;
+use crate::files::{Files, has_journal};
 use crate::schema::{self, Table, TableKind, quoted};
 use crate::writer::{Access, Writer};
-use crate::{full_text, image, mark, vacuum};
+use crate::{full_text, integrity, mark, vacuum};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ImportError {
     #[error(transparent)]
-    Storage(#[from] StorageError),
+    Storage(StorageError),
+    #[error(
+        "the database is corrupt: {0}. Repair a copy in the sqlite3 shell, with REINDEX if only an index is affected \
+         and otherwise with `.recover`, and import that copy. If the index uses your own collation or function, \
+         first check that `Sqlite::on_connect` registers the one with which the file was written"
+    )]
+    Corrupt(String),
+    #[error("the file is not a database; to start from a Quorate backup, restore it instead")]
+    NotADatabase,
     #[error("the database has no tables; check the path, or start the cluster without an import")]
     Empty,
     #[error("the database changed while it was copied; stop the application that uses it, and try again")]
@@ -27,12 +36,28 @@ pub(crate) enum ImportError {
     Unregistered(String),
 }
 
+impl From<StorageError> for ImportError {
+    fn from(error: StorageError) -> Self {
+        if let StorageError::Sqlite(cause) = &error
+            && cause.sqlite_error_code() == Some(rusqlite::ErrorCode::NotADatabase)
+        {
+            return Self::NotADatabase;
+        }
+        let failure = Failure::new(error);
+        if failure.is_corruption() {
+            Self::Corrupt(failure.to_string())
+        } else {
+            Self::Storage(failure.into())
+        }
+    }
+}
+
 impl From<rusqlite::Error> for ImportError {
     fn from(error: rusqlite::Error) -> Self {
         if is_unregistered(&error) {
             Self::Unregistered(error.to_string())
         } else {
-            Self::Storage(error.into())
+            StorageError::from(error).into()
         }
     }
 }
@@ -56,12 +81,8 @@ pub(crate) fn copy(source: &Path, files: &Files, connector: &Connector) -> Resul
 
 /// Returns the modification time and size of a database, or `None` if it has a journal that SQLite must read.
 fn idle_version(database: &Path) -> io::Result<Option<(SystemTime, u64)>> {
-    for suffix in ["-wal", "-journal"] {
-        let mut journal = database.as_os_str().to_owned();
-        journal.push(suffix);
-        if Path::new(&journal).try_exists()? {
-            return Ok(None);
-        }
+    if has_journal(database)? {
+        return Ok(None);
     }
     let metadata = database.metadata()?;
     Ok(Some((metadata.modified()?, metadata.len())))
@@ -82,7 +103,7 @@ fn check_and_copy(
     {
         return Err(rejected(mark::TABLE, Rejection::ReservedName(mark::TABLE)));
     }
-    image::check_structure(&connect()?)?;
+    integrity::check(&connect()?)?;
     Ok(vacuum::copy_compacted(&db, &files.database())?)
 }
 

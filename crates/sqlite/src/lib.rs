@@ -45,7 +45,8 @@
 // - `sqlite` is the public type, and `database` combines the parts of an open database.
 // - `writer` runs commands. `scope` connects it to SQLite's callbacks, and `native` has all unsafe code.
 // - `readers` runs queries, and `contents` lists the rows that members compare.
-// - `image`, `row_snapshot` and `import` copy databases, and `files` replaces one atomically.
+// - `image`, `row_snapshot`, `import` and `export` copy databases, and `files` replaces one atomically.
+// - `integrity` finds corruption and rebuilds indexes, and `failure` describes storage failures to the node.
 // - `checkpointer` and `vacuum` keep the files small.
 
 mod checkpointer;
@@ -53,10 +54,13 @@ mod connector;
 mod contents;
 mod database;
 mod error;
+mod export;
+mod failure;
 mod files;
 mod full_text;
 mod image;
 mod import;
+mod integrity;
 mod mark;
 mod native;
 mod readers;
@@ -68,5 +72,6 @@ mod vacuum;
 mod writer;
 
 pub use error::SqlError;
+pub use export::{export, export_backup};
 pub use rusqlite;
 pub use sqlite::Sqlite;

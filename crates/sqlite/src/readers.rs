@@ -7,7 +7,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, RwLock};
@@ -17,6 +17,7 @@ use rusqlite::{Connection, ffi};
 
 use crate::connector::Connector;
 use crate::error::{StorageError, not_open, sqlite_error};
+use crate::native;
 use crate::schema::is_inspection_pragma;
 
 pub(crate) struct Readers {
@@ -28,6 +29,8 @@ pub(crate) struct Readers {
     opening: RwLock<()>,
     /// Incremented to interrupt all running queries.
     interruptions: AtomicU64,
+    /// Set if SQLite has reported corruption during a query, whose error the application may have ignored.
+    has_seen_corruption: AtomicBool,
 }
 
 struct Pool {
@@ -65,10 +68,29 @@ impl Readers {
             admission_changed: Condvar::new(),
             opening: RwLock::new(()),
             interruptions: AtomicU64::new(0),
+            has_seen_corruption: AtomicBool::new(false),
         }
     }
 
     pub(crate) fn run<T, E: From<rusqlite::Error>>(
+        self: &Arc<Self>,
+        cancellation: &Cancellation,
+        query: impl FnOnce(&Connection) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let result =
+            native::with_limited_temporary_files(|| self.run_on_pooled_connection(cancellation, query));
+        if native::take_corruption_report() {
+            self.has_seen_corruption.store(true, Relaxed);
+        }
+        result
+    }
+
+    /// Returns true if a query has encountered corruption since the last call.
+    pub(crate) fn take_corruption_report(&self) -> bool {
+        self.has_seen_corruption.swap(false, Relaxed)
+    }
+
+    fn run_on_pooled_connection<T, E: From<rusqlite::Error>>(
         self: &Arc<Self>,
         cancellation: &Cancellation,
         query: impl FnOnce(&Connection) -> Result<T, E>,

@@ -19,8 +19,9 @@ pub(crate) struct Scope {
     pub(crate) foreign_keys: ForeignKeys,
     /// The first operation that cannot be replicated.
     pub(crate) rejection: Option<Rejection>,
-    /// The first failure of this member's disk or memory.
-    pub(crate) storage_failure: Option<String>,
+    /// The result code of the first failure of this member's disk or memory. SQLite's message is not kept, because it
+    /// can contain the text of a statement.
+    pub(crate) storage_failure: Option<i32>,
     /// True if the whole transaction is lost.
     pub(crate) is_rolled_back: bool,
     /// True if a statement failed for a reason other than a constraint.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quorate::QueryTask;
 use rusqlite::Connection;
 
-use crate::connector::Connector;
+use crate::connector::OnConnect;
 use crate::database::{Database, Environment};
 use crate::error::not_open;
 use crate::row_snapshot::RowLoader;
@@ -24,7 +24,7 @@ use crate::writer::Access;
 #[derive(Default, derive_more::Debug)]
 #[debug("Sqlite {{ .. }}")]
 pub struct Sqlite {
-    connector: Connector,
+    on_connect: Vec<OnConnect>,
     max_wal_bytes: Option<u64>,
     import: Option<PathBuf>,
     /// `None` until the node opens the store.
@@ -47,7 +47,7 @@ impl Sqlite {
         mut self,
         configure: impl Fn(&Connection) -> rusqlite::Result<()> + Send + Sync + 'static,
     ) -> Self {
-        self.connector.on_connect.push(Arc::new(configure));
+        self.on_connect.push(Arc::new(configure));
         self
     }
 

@@ -9,4 +9,5 @@ mod differential;
 #[allow(dead_code, clippy::all, clippy::restriction, clippy::pedantic, reason = "the file is frozen")]
 #[path = "../../../tests/released/programs/shop/sqlite.rs"]
 mod old_adapter;
+mod pages;
 mod store;

@@ -62,6 +62,10 @@ fn run() -> Result<(), Box<dyn Error>> {
             config.restore(file)?;
             writeln!(stdout(), "restored {file}")?;
         }
+        ["export", backup, file] => {
+            quorate_sqlite::export_backup(backup, file)?;
+            writeln!(stdout(), "exported {file}")?;
+        }
         _ => return Err(USAGE.into()),
     }
     Ok(())
@@ -102,5 +106,5 @@ async fn serve_http(node: ReplicaWithSessions<Bookmarks>, address: &str) -> Resu
     Ok(axum::serve(listener, http::router(App { node, session })).await?)
 }
 
-const USAGE: &str = "usage: [MEMBERS=3] bookmarks ID (serve | import FILE | rehearse FILE | restore FILE), \
-                     where MEMBERS and ID are from 1 to 9";
+const USAGE: &str = "usage: [MEMBERS=3] bookmarks ID (serve | import FILE | rehearse FILE | restore FILE | \
+                     export BACKUP FILE), where MEMBERS and ID are from 1 to 9";

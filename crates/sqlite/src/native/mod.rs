@@ -13,11 +13,11 @@ use std::ptr;
 
 use rusqlite::{Connection, ffi};
 
-pub(crate) use self::process_hooks::{install_error_log, install_time_zone_guard};
+pub(crate) use self::process_hooks::{install_error_log, install_time_zone_guard, take_corruption_report};
 pub(crate) use self::read_ahead::with_backward_read_ahead;
 pub(crate) use self::statement::OwnedStatement;
 pub(crate) use self::trace::watch_statements;
-pub(crate) use self::vfs::vfs_name;
+pub(crate) use self::vfs::{take_failed_file, vfs_for, with_limited_temporary_files};
 use crate::scope::Scope;
 
 pub(crate) fn reset_last_insert_rowid(db: &Connection) {

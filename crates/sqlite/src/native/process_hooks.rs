@@ -1,5 +1,6 @@
 //! Two callbacks that SQLite offers only for the whole process. Outside a [`Scope`], neither changes any result.
 
+use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr;
 use std::sync::Once;
@@ -8,6 +9,15 @@ use rusqlite::ffi;
 
 use crate::error::{Rejection, is_storage_failure};
 use crate::scope::Scope;
+
+thread_local! {
+    static HAS_SEEN_CORRUPTION: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Returns true if SQLite has reported corruption on this thread since the last call, in any database.
+pub(crate) fn take_corruption_report() -> bool {
+    HAS_SEEN_CORRUPTION.take()
+}
 
 /// Routes SQLite's error log to the current scope and to `tracing`. This reveals corruption and failed allocations
 /// even if the application ignores the error.
@@ -19,6 +29,9 @@ pub(crate) fn install_error_log() {
         let message = unsafe { CStr::from_ptr(message) }.to_string_lossy();
         tracing::trace!(code, "{message}");
         let is_local_failure = is_storage_failure(code) && !is_allocation_limit(code, &message);
+        if code & 0xff == ffi::SQLITE_CORRUPT {
+            HAS_SEEN_CORRUPTION.set(true);
+        }
         Scope::current(|scope| {
             scope.reject_if_rolled_back();
             let is_routine = matches!(
@@ -27,7 +40,7 @@ pub(crate) fn install_error_log() {
             );
             scope.may_have_tokenizer_error |= !is_routine;
             if is_local_failure {
-                record_storage_failure(scope, code);
+                scope.storage_failure.get_or_insert(code);
             }
         });
     }
@@ -48,13 +61,6 @@ fn is_allocation_limit(code: c_int, message: &str) -> bool {
     }
     // SAFETY: a negative argument only reads the limit.
     unsafe { ffi::sqlite3_hard_heap_limit64(-1) == 0 }
-}
-
-/// Records only the result code, because SQLite's log message can contain the text of a statement.
-pub(super) fn record_storage_failure(scope: &mut Scope, code: c_int) {
-    scope
-        .storage_failure
-        .get_or_insert_with(|| ffi::Error::new(code).to_string());
 }
 
 /// Makes time zone conversions fail inside a scope. A modifier can come from a parameter or a column, so it cannot be

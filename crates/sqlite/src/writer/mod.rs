@@ -23,6 +23,7 @@ use rusqlite::{Connection, ffi};
 
 use self::savepoint::Savepoint;
 use crate::error::{Rejection, StorageError, sqlite_error};
+use crate::failure::Failure;
 use crate::scope::{ForeignKeys, Scope};
 use crate::{mark, schema};
 
@@ -38,7 +39,7 @@ pub(crate) struct Writer {
     features: Cell<schema::Features>,
     /// True if the schema or the statistics may have changed in the open transaction.
     has_schema_changes: Cell<bool>,
-    failure: OnceCell<String>,
+    failure: OnceCell<Failure>,
 }
 
 /// What a closure may do.
@@ -97,7 +98,7 @@ impl Writer {
         &self.db
     }
 
-    pub(crate) fn failure(&self) -> Option<&String> {
+    pub(crate) fn failure(&self) -> Option<&Failure> {
         self.failure.get()
     }
 
@@ -205,13 +206,16 @@ impl Writer {
 
     fn check(&self) -> rusqlite::Result<()> {
         match self.failure() {
-            Some(failure) => Err(self.fail(failure)),
+            Some(failure) => Err(self.fail(failure.clone())),
             None => Ok(()),
         }
     }
 
     /// Records a storage failure. The node finds it before it responds to the command, and stops.
-    fn fail(&self, cause: impl ToString) -> rusqlite::Error {
-        sqlite_error(ffi::SQLITE_IOERR, self.failure.get_or_init(|| cause.to_string()))
+    fn fail(&self, cause: impl Into<StorageError>) -> rusqlite::Error {
+        sqlite_error(
+            ffi::SQLITE_IOERR,
+            self.failure.get_or_init(|| Failure::new(cause)),
+        )
     }
 }

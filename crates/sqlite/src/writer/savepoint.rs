@@ -1,7 +1,9 @@
 //! Isolates one write from the others in the same transaction.
 
-use rusqlite::Connection;
+use std::io;
+
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+use rusqlite::{Connection, ffi};
 
 use super::{Access, Writer};
 use crate::error::Rejection;
@@ -76,8 +78,8 @@ impl<'a> Savepoint<'a> {
 impl Drop for Savepoint<'_> {
     fn drop(&mut self) {
         let writer = self.writer;
-        if let Some(failure) = &self.scope.storage_failure {
-            writer.fail(failure);
+        if let Some(code) = self.scope.storage_failure {
+            writer.fail(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None));
         } else if let Err(error) = self.close() {
             writer.fail(error);
         }
@@ -94,7 +96,9 @@ impl Drop for Savepoint<'_> {
             writer.command.set(Some(command));
         } else if scope.is_rolled_back {
             // The node executes the lost commands again only after a command.
-            writer.fail("a statement in `Sqlite::inspect` rolled back the transaction");
+            writer.fail(io::Error::other(
+                "a statement in `Sqlite::inspect` rolled back the transaction",
+            ));
         }
     }
 }

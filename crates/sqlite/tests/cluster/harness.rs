@@ -232,7 +232,7 @@ impl<S: Build> Member for ReplicaOf<S> {
     }
 }
 
-pub(super) fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(value) = attempt() {

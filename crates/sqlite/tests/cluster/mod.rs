@@ -1,7 +1,10 @@
 //! Queries, imports, backups, migrations and divergence detection on real nodes.
 
 mod app;
+mod availability;
+mod exports;
 mod harness;
+mod managed;
 mod moving;
 
 use std::sync::mpsc;
@@ -14,7 +17,8 @@ use rusqlite::{Connection, ErrorCode};
 use tokio::runtime::Runtime;
 
 use self::app::{ADD_NOTE, COUNT_NOTES, Corrected, EXTERNAL_INDEX, Faulty, New, Query, SCHEMA, SET_METADATA};
-use self::harness::{Cluster, IDS, TIMEOUT, assert_contains, eventually};
+pub(crate) use self::harness::eventually;
+use self::harness::{Cluster, IDS, TIMEOUT, assert_contains};
 use crate::differential::dump;
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod commands;
 mod contents;
+mod corruption;
 mod failures;
 mod formats;
 mod images;
