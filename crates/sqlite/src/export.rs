@@ -92,9 +92,8 @@ fn extract(image: &mut dyn Read, files: &Files) -> Result<(), StorageError> {
     image::write(image, length, &files.incoming())?;
 
     let mut db = Connector::new(files, &[]).read_write(&files.incoming())?;
-    // Outside WAL mode, the file can also be read on a read-only disk.
-    db.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")?;
-    integrity::check_and_repair(&mut db)?;
+    // This also leaves WAL mode, so the file can be read on a read-only disk.
+    integrity::admit_copy(&mut db)?;
     Ok(db.execute_batch(&format!("DROP TABLE IF EXISTS {}", mark::TABLE))?)
 }
 

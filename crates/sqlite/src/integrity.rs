@@ -99,6 +99,26 @@ pub(crate) fn check_and_repair(db: &mut Connection) -> Result<(), StorageError> 
     Ok(())
 }
 
+/// Checks and repairs a database from a snapshot or backup, which may be the last copy. It is accepted if only an index
+/// remains wrong, for example a unique one over duplicate rows.
+pub(crate) fn admit_copy(db: &mut Connection) -> Result<(), StorageError> {
+    // Only the main file is renamed, so nothing may be written to a WAL. A failed repair needs the rollback journal.
+    db.execute_batch("PRAGMA journal_mode = DELETE; PRAGMA synchronous = OFF")?;
+    match check_and_repair(db).map_err(Failure::new) {
+        Err(failure) if failure.is_corruption() => {
+            let structure = run(db, &format!("quick_check({MAX_FINDINGS})"));
+            if let Err(error) = structure
+                && !matches!(&error, StorageError::Corrupt(problem) if problem.starts_with(WRONG_COUNT))
+            {
+                return Err(error);
+            }
+            tracing::error!(problem = %failure, "an index of the SQLite database is corrupt and cannot be rebuilt");
+            Ok(())
+        }
+        result => Ok(result?),
+    }
+}
+
 /// Fails if the header of a closed database has a version that SQLite reports as unsupported instead of as corrupt. No
 /// release of SQLite 3 writes such a version.
 pub(crate) fn check_header(database: &Path) -> Result<(), StorageError> {
@@ -220,9 +240,11 @@ const CORRUPTION_FINDINGS: [&str; 5] = [
     "database disk image is malformed",
     "row ",
     "rowid not at end-of-record",
-    "wrong # of entries in index",
+    WRONG_COUNT,
     "non-unique entry in index",
 ];
+/// The only finding about indexes that `quick_check` also reports.
+const WRONG_COUNT: &str = "wrong # of entries in index";
 /// Large, so that violated constraints do not hide a corrupt index. The limit bounds the report about a ruined file.
 const MAX_FINDINGS: u32 = 500_000;
 const STEPS_BETWEEN_PAUSES: i32 = 10_000;

@@ -222,10 +222,8 @@ impl Sqlite {
     fn finish_replacement(&mut self, mark: &[u8]) -> Result<(), StorageError> {
         let environment = self.environment()?.clone();
         let mut incoming = environment.connector.read_write(&environment.files.incoming())?;
-        // Only the main file is renamed, so nothing may be written to a WAL. After a failure, the file is discarded.
-        incoming.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")?;
         // Release 0.2.2 does not check the indexes that it sends, and the sender may have had another collation.
-        integrity::check_and_repair(&mut incoming).map_err(in_snapshot)?;
+        integrity::admit_copy(&mut incoming).map_err(in_snapshot)?;
         mark::create_table(&incoming)?;
         mark::write(&incoming, mark)?;
         drop(incoming);

@@ -116,6 +116,18 @@ fn image_from_a_member_with_another_collation_is_reindexed() {
 }
 
 #[test]
+fn image_with_an_index_that_cannot_be_rebuilt_keeps_its_rows() {
+    let mut sender =
+        Member::with("CREATE TABLE t (a COLLATE reversed UNIQUE)\nINSERT INTO t VALUES ('a'), ('A'), ('b')");
+    let ignoring_case = |left: &str, right: &str| left.to_lowercase().cmp(&right.to_lowercase());
+    let changed = Sqlite::default().on_connect(move |db| db.create_collation("reversed", ignoring_case));
+    let mut receiver = Member::open(changed, directory());
+    receiver.install(&sender.image()).unwrap();
+    assert_eq!(receiver.query("SELECT a FROM t NOT INDEXED"), "a A b");
+    assert_ne!(receiver.query("PRAGMA integrity_check"), "ok");
+}
+
+#[test]
 fn corrupt_index_is_rejected_at_import() {
     let directory = stopped_with_people();
     let path = directory.path().join("state.db");
