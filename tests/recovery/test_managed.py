@@ -169,11 +169,42 @@ def test_stopped_survivor_is_recovered_and_others_follow(deployment: Deployment)
     output = deployment.recover(a, "--yes").text
     assert 'cannot stop members "b", "c"' in output
     assert 'member "a": start it' in output
-    assert 'member "b": if its disk is empty' in output
+    assert 'member "b": leave it stopped' in output
     deployment.start(a)
     deployment.write(a)
     deployment.recover(b, "--yes")
     deployment.start(b)
+    deployment.start(c)
+    deployment.verify()
+
+
+@pytest.mark.parametrize("managed", [pytest.param(True, marks=pytest.mark.quick), False], ids=["managed", "unmanaged"])
+@pytest.mark.parametrize("order", ["in-turn", "together"])
+def test_recovering_several_stopped_members_causes_no_split_brain(
+    deployment: Deployment, order: str, *, managed: bool
+) -> None:
+    a, b, c = deployment.bootstrap(managed=managed)
+    deployment.kill_all()
+    c.destroy()
+    deployment.expect_new_cluster()
+    for node in (a, b):
+        deployment.recover(node, "--yes")
+
+    deployment.start(a)
+    if order == "in-turn":
+        deployment.write(a)
+    deployment.start(b)
+
+    def find_waiting_member() -> Node | None:
+        return next((node for node in (b, a) if "elects no leader" in node.log()), None)
+
+    waiting = deployment.wait("a member to find the other cluster", find_waiting_member)
+    kept = a if waiting is b else b
+    assert waiting.probe("/readyz")[0] != 200
+    deployment.wait_for_output(f"--keep {kept.name}", "status", "--data-dir", waiting.data)
+    assert "--keep" in deployment.recover(waiting, "--yes", code=NEEDS_DECISION).text
+
+    deployment.recover(waiting, "--keep", kept.name, "--yes")
     deployment.start(c)
     deployment.verify()
 

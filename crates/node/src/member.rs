@@ -63,6 +63,9 @@ pub struct Settings {
     /// True if the node may have lost its data while former peers still dial its address. The owner must then end the
     /// election hold when [`LoneBootstrap::end_wait`](crate::succession::LoneBootstrap::end_wait) says so.
     pub may_have_former_peers: bool,
+    /// True if the owner runs the rounds of [`Relatives`](crate::succession::Relatives). It must then end the election
+    /// hold when [`end_sibling_check`](crate::succession::Relatives::end_sibling_check) says so.
+    pub asks_relatives: bool,
 }
 
 impl Settings {
@@ -82,6 +85,7 @@ impl Settings {
             hold: None,
             startup_hold: None,
             may_have_former_peers: false,
+            asks_relatives: false,
         }
     }
 }
@@ -165,25 +169,16 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
             reconciliation: settings.reconciles.then_some(Reconciliation { node: id, last }),
         });
 
-        let is_alone = stored.snapshot.configuration.members().into_iter().eq([id]);
-        let waits_for_claim = settings.may_have_former_peers && is_alone && last == Index::ZERO;
-        let election_hold = match settings.startup_hold {
-            Some(hold) => Some(hold.on_elections()),
-            None => waits_for_claim.then_some(ElectionHold::NoCampaign),
-        };
+        let progress = storage.progress_file();
+        let mut admission = Admission::open(&disk, &settings.directory, opened.identity, &progress)?;
+        admission.founding = founding.transpose()?.unwrap_or_default();
+        let election_hold = begin_election_hold(&mut admission, &stored, &settings);
         let node = Node::restarted(settings.core, stored, opened.committed)?
             .with_unique_commands(M::is_unique)
             .with_election_hold(election_hold);
         let space_manager = |allowance| {
             SpaceManager::new(storage.reader(), storage.snapshots(), allowance).with_hold(settings.hold)
         };
-        let progress = storage.progress_file();
-        let mut admission = Admission::open(&disk, &settings.directory, opened.identity, &progress)?;
-        admission.founding = founding.transpose()?.unwrap_or_default();
-        admission.hold = settings.startup_hold;
-        if waits_for_claim && admission.hold.is_none() {
-            admission.lone_bootstrap.begin_wait();
-        }
         Ok(Self {
             node: if settings.learns_timeout {
                 node.with_learned_timeout()
@@ -204,6 +199,30 @@ fn claim_failure(error: ClaimError) -> ApplyFailure {
         ClaimError::Store(error) => ApplyFailure::of_store(&error),
         ClaimError::Mismatch(_) => ApplyFailure::Refused(error.to_string()),
     }
+}
+
+/// Decides whether the node must wait before its first election, and tells `admission` what it waits for.
+fn begin_election_hold(
+    admission: &mut Admission,
+    stored: &Stored,
+    settings: &Settings,
+) -> Option<ElectionHold> {
+    admission.hold = settings.startup_hold;
+    if let Some(hold) = settings.startup_hold {
+        return Some(hold.on_elections());
+    }
+    let members = stored.snapshot.configuration.members();
+    if !members.into_iter().eq([settings.core.id]) {
+        return None;
+    }
+
+    if settings.may_have_former_peers && stored.last.index == Index::ZERO {
+        admission.lone_bootstrap.begin_wait();
+    } else if settings.asks_relatives {
+        admission.relatives.begin_sibling_check(stored.last);
+    }
+    let must_wait = admission.lone_bootstrap.is_waiting() || admission.relatives.is_checking_siblings();
+    must_wait.then_some(ElectionHold::NoCampaign)
 }
 
 fn open_founding(disk: &dyn Disk, stored: &Stored, settings: &Settings) -> Result<Founding, StorageError> {

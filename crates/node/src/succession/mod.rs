@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`Provenance`] | Describes a member's data to its peers. |
 //! | [`FirstStart`] | Keeps a restored member from serving next to the original cluster. |
-//! | [`Relatives`] | Detects split brain while a node runs, and spreads the cluster's ancestry to new members. |
+//! | [`Relatives`] | Detects split brain, prevents it after several recoveries, and spreads the cluster's ancestry. |
 //! | [`FirstElection`] | Elects the newest log after the members were restored from copies of different ages. |
 //! | [`Invitation`] | Lets a member that has lost its data join the recovered cluster. |
 //! | [`LoneBootstrap`] | Stops a member that has lost its data and has bootstrapped a cluster alone. |
@@ -18,6 +18,7 @@ mod invitation;
 mod lone_bootstrap;
 mod provenance;
 mod relatives;
+mod siblings;
 #[cfg(test)]
 mod tests;
 

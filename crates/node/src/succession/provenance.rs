@@ -34,6 +34,11 @@ impl Provenance {
         })
     }
 
+    /// True if the cluster was restored from a file that does not name its cluster.
+    pub(super) fn has_unknown_origin(&self) -> bool {
+        self.ancestry.is_recorded() && self.ancestry.ancestors.is_empty()
+    }
+
     /// Encodes the provenance for an [`Introduction`].
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

@@ -7,6 +7,7 @@
 //! # Invariants
 //!
 //! - A rival causes only a health finding. Either side may have acknowledged writes, so an operator must choose.
+//!   The exception is a recovered cluster that has never had a leader (see [`SiblingCheck`]).
 //! - An ancestry is adopted only from a member of the same cluster, and never replaces a recorded one.
 
 use std::path::Path;
@@ -15,6 +16,7 @@ use quorate_raft::{EntryId, Index, NodeId, Status};
 use quorate_wal::{Disk, OpenMode};
 
 use super::Provenance;
+use super::siblings::SiblingCheck;
 use crate::codec::frame::ClusterId;
 use crate::health::{Cause, Effect, Finding};
 use crate::roster::Roster;
@@ -39,6 +41,8 @@ pub struct Relatives {
     /// The log index of the latest configuration.
     configuration_index: Index,
     rival: Option<Rival>,
+    /// Set while the node must not elect itself.
+    sibling_check: Option<SiblingCheck>,
 }
 
 #[derive(Debug)]
@@ -93,6 +97,7 @@ impl Relatives {
             is_known_original: false,
             configuration_index: Index::ZERO,
             rival: None,
+            sibling_check: None,
         }
     }
 
@@ -100,6 +105,26 @@ impl Relatives {
     #[must_use]
     pub fn provenance(&self) -> &Provenance {
         &self.own
+    }
+
+    /// Begins to look for siblings, if a recovery has created the cluster and the log still ends at `last`, where the
+    /// recovery left it.
+    pub(crate) fn begin_sibling_check(&mut self, last: EntryId) {
+        let ancestry = &self.own.ancestry;
+        if ancestry.recovery.is_some() && last == ancestry.first_entry {
+            self.sibling_check = Some(SiblingCheck::default());
+        }
+    }
+
+    /// True while the node must not elect itself. Every round must then ask all former members.
+    #[must_use]
+    pub fn is_checking_siblings(&self) -> bool {
+        self.sibling_check.is_some()
+    }
+
+    /// Returns true once, when the node may elect itself.
+    pub fn end_sibling_check(&mut self) -> bool {
+        self.sibling_check.take_if(|check| check.has_passed()).is_some()
     }
 
     pub(crate) fn note_status(&mut self, status: &Status) {
@@ -149,6 +174,9 @@ impl Relatives {
         answers: &[(String, Provenance)],
         roster: &Roster,
     ) -> Option<(String, Discovery)> {
+        if let Some(check) = &mut self.sibling_check {
+            check.end_round(&self.own, answers);
+        }
         if let Some(rival) = &mut self.rival {
             rival.rounds_without_contact += 1;
         }
@@ -196,6 +224,9 @@ impl Relatives {
     /// Returns the health finding of `node`, if there is a rival.
     #[must_use]
     pub fn finding(&self, node: NodeId) -> Option<Finding> {
+        if let Some(finding) = self.sibling_check.as_ref().and_then(|check| check.finding(node)) {
+            return Some(finding);
+        }
         let rival = self.rival.as_ref().filter(|rival| rival.is_confirmed)?;
         let location = rival.address.as_ref().map(|address| format!(" at {address}"));
         let detail = format!(
@@ -223,15 +254,12 @@ impl Relatives {
             .contacts()
             .values()
             .any(|contact| contact.address == address);
-        let is_presumed_related = is_member_address && (has_unknown_origin(peer) || has_unknown_origin(own));
+        let is_presumed_related =
+            is_member_address && (peer.has_unknown_origin() || own.has_unknown_origin());
         let is_related =
             is_presumed_related || own.ancestry.is_related(own.cluster, peer.cluster, &peer.ancestry);
         is_related && !has_ended_in(own, peer) && !has_ended_in(peer, own)
     }
-}
-
-fn has_unknown_origin(data: &Provenance) -> bool {
-    data.ancestry.is_recorded() && data.ancestry.ancestors.is_empty()
 }
 
 /// True if `old` accepts no writes, and either has none that `successor` lacks, or stops when it meets `successor`.

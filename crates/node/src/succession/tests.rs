@@ -171,6 +171,76 @@ fn recovered_cluster_passes_on_its_ancestry_and_stops_leaderless_old_members() {
     assert_eq!(round(&mut returning, Some(peer)), Some(Discovery::Replaced));
 }
 
+fn unused_recovered_node() -> Relatives {
+    let mut relatives = Relatives::open(&directory_with(&recovered()), NEW);
+    relatives.begin_sibling_check(RESTORED);
+    assert!(!relatives.end_sibling_check(), "no peer has been asked");
+    relatives
+}
+
+fn sibling() -> Provenance {
+    Provenance {
+        cluster: ClusterId(3),
+        last: RESTORED,
+        is_active: false,
+        ancestry: recovered(),
+    }
+}
+
+#[test]
+fn only_a_sibling_prevents_the_first_election_of_a_recovered_cluster() {
+    let with_ancestors = |ancestors| Provenance {
+        ancestry: Ancestry {
+            ancestors,
+            ..recovered()
+        },
+        ..sibling()
+    };
+    let replaced = Provenance {
+        cluster: OLD,
+        is_active: true,
+        ..sibling()
+    };
+    let drill = Provenance {
+        ancestry: restored(),
+        ..sibling()
+    };
+    for (peer, may_elect) in [
+        (None, true),
+        (Some(old_data(11)), true),
+        (Some(replaced), true),
+        (Some(drill), true),
+        (Some(with_ancestors([(ClusterId(9), RESTORED)].into())), true),
+        (Some(with_ancestors([].into())), false),
+        (Some(sibling()), false),
+    ] {
+        let mut relatives = unused_recovered_node();
+        round(&mut relatives, peer.clone());
+        assert_eq!(relatives.end_sibling_check(), may_elect, "{peer:?}");
+    }
+}
+
+#[test]
+fn sibling_prevents_the_election_until_its_address_answers_differently() {
+    let mut relatives = unused_recovered_node();
+    round(&mut relatives, Some(sibling()));
+    for _ in 0..10 {
+        round(&mut relatives, None);
+    }
+    assert!(!relatives.end_sibling_check());
+    assert!(relatives.finding(NodeId(1)).is_some());
+
+    round(&mut relatives, Some(old_data(10)));
+    assert!(relatives.end_sibling_check());
+}
+
+#[test]
+fn cluster_that_has_had_a_leader_is_not_checked_for_siblings() {
+    let mut relatives = Relatives::open(&directory_with(&recovered()), NEW);
+    relatives.begin_sibling_check(EntryId::new(Index(2), Term(2)));
+    assert!(!relatives.is_checking_siblings());
+}
+
 #[test]
 fn first_election_briefly_ignores_candidates_that_are_behind_a_connected_voter() {
     let members = Configuration::new([1, 2, 3].map(NodeId), [NodeId(4)]).unwrap();

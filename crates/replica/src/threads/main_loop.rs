@@ -165,7 +165,7 @@ impl<M: Machine> MainLoop<M> {
         if !*self.is_held.borrow() {
             return;
         }
-        if self.driver.ports().end_wait_for_claim(self.election_timeout) {
+        if self.driver.ports().end_election_wait(self.election_timeout) {
             self.driver.end_election_hold();
         }
         if self.driver.node().election_hold().is_none() {

@@ -417,6 +417,7 @@ fn start_member<M: Machine>(
         startup_hold: config.startup_hold,
         // A managed member has waited for connections before it bootstrapped.
         may_have_former_peers: has_sockets && has_fixed_port && !config.is_managed,
+        asks_relatives: has_sockets,
     };
     Member::start(disk, opened, machine, settings).map_err(|failure| match failure {
         StartFailure::State(source) => StartError::State {

@@ -147,10 +147,10 @@ impl<M: Machine> ThreadPorts<M> {
         }
     }
 
-    /// See [`Outbox::end_wait_for_claim`].
-    pub(super) fn end_wait_for_claim(&self, election_timeout: Duration) -> bool {
+    /// See [`Outbox::end_election_wait`].
+    pub(super) fn end_election_wait(&self, election_timeout: Duration) -> bool {
         match &self.post {
-            PeerOutbox::Sockets(outbox) => outbox.end_wait_for_claim(election_timeout),
+            PeerOutbox::Sockets(outbox) => outbox.end_election_wait(election_timeout),
             PeerOutbox::Local(_) => false,
         }
     }

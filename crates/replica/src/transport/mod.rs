@@ -160,12 +160,12 @@ impl Outbox {
         self.start_checks.has_tried_all(&self.roster.borrow())
     }
 
-    /// Returns true once, when no former peer has claimed this node in time (see `relatives`).
-    pub(crate) fn end_wait_for_claim(&self, election_timeout: Duration) -> bool {
+    /// Returns true once, when neither a former peer nor another recovered cluster keeps this node from electing itself
+    /// (see `relatives`).
+    pub(crate) fn end_election_wait(&self, election_timeout: Duration) -> bool {
         let mut admission = self.start_checks.admission.lock();
-        admission
-            .lone_bootstrap
-            .end_wait(self.origin.elapsed(), election_timeout)
+        let uptime = self.origin.elapsed();
+        admission.lone_bootstrap.end_wait(uptime, election_timeout) || admission.relatives.end_sibling_check()
     }
 
     /// Sets the members.

@@ -25,9 +25,15 @@ pub(super) async fn watch(shared: Arc<TransportContext>) {
         beat.tick().await;
         shared.admission().lone_bootstrap.end_round();
         let members = Arc::clone(shared.roster().configuration());
+        let is_delaying_election = round == 0 && shared.admission().relatives.is_checking_siblings();
+        let limit = if is_delaying_election {
+            SIBLING_TIMEOUT
+        } else {
+            ANSWER_TIMEOUT
+        };
         let mut asking = JoinSet::new();
         for address in addresses_to_ask(&shared, round) {
-            asking.spawn(timeout(ANSWER_TIMEOUT, ask(Arc::clone(&shared), address)));
+            asking.spawn(timeout(limit, ask(Arc::clone(&shared), address)));
         }
         let mut answers = Vec::from_iter(asking.join_all().await.into_iter().flatten().flatten());
         // The order of arrival must not change the text of a finding.
@@ -54,7 +60,7 @@ fn addresses_to_ask(shared: &TransportContext, round: u64) -> BTreeSet<String> {
 
     let admission = shared.admission();
     let relatives = &admission.relatives;
-    if asks_former_peers(round) {
+    if asks_former_peers(round) || relatives.is_checking_siblings() {
         addresses.extend(relatives.provenance().ancestry.peers.iter().cloned());
     }
     addresses.extend(relatives.found_rival().map(|(_, address)| address.to_owned()));
@@ -183,5 +189,7 @@ async fn save(shared: &TransportContext, ancestry: Ancestry) {
 const ROUND: Duration = Duration::from_secs(1);
 /// Keeps an unreachable address from delaying the reports to a rival until its finding expires.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Enough for a TLS handshake between distant sites. A lost machine delays the end of a recovery by this much.
+const SIBLING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Limits the time for which a former member can run a rival cluster unnoticed.
 const MAX_FORMER_PEER_ROUNDS: u64 = 512;

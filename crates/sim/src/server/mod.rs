@@ -196,6 +196,7 @@ impl Server {
             hold,
             startup_hold: self.startup_hold,
             may_have_former_peers: false,
+            asks_relatives: true,
         };
         let member = Member::start(&self.shared_disk(), (storage, opened.clone()), machine, settings);
         let member: Member<Replicated, Caller> = member.map_err(|error| match error.damage() {

@@ -36,7 +36,11 @@ impl World {
         let status = node.driver.status();
         node.admission.note_status(&status);
         let relatives = &mut node.admission.relatives;
-        match relatives.end_round(&answers, roster) {
+        let discovery = relatives.end_round(&answers, roster);
+        if relatives.end_sibling_check() {
+            node.driver.end_election_hold();
+        }
+        match discovery {
             Some((address, Discovery::Replaced)) => self.leave(
                 host,
                 "a recovery has replaced the cluster",
