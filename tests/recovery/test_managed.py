@@ -205,6 +205,8 @@ def test_recovering_several_stopped_members_causes_no_split_brain(
     assert "--keep" in deployment.recover(waiting, "--yes", code=NEEDS_DECISION).text
 
     deployment.recover(waiting, "--keep", kept.name, "--yes")
+    if not managed:
+        deployment.recover(c, "--yes")
     deployment.start(c)
     deployment.verify()
 
