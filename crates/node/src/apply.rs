@@ -8,9 +8,11 @@
 //! Left out: threads, and the writing of snapshots, which a [`Saver`](crate::saver::Saver) does.
 
 mod commit_budget;
+mod deciding;
 mod detached;
 mod differing;
 mod layered;
+mod proposers;
 mod queries;
 mod rescue;
 mod saving;
@@ -33,7 +35,9 @@ use crate::contract::{
 };
 use crate::saver::Retry;
 use crate::storage::{Damage, RecordStore, Snapshots, StorageError};
+use deciding::Backlog;
 pub use differing::{Reconciliation, Remedies};
+pub use proposers::Proposers;
 use queries::HeldQueries;
 pub use queries::{BackgroundWork, QueryFailure, ReleasedQueries};
 pub use skipping::CurrentCommand;
@@ -126,7 +130,7 @@ pub struct Reading<Q, A> {
 pub struct Progress {
     /// The snapshot from which the machine was restored, if the task had one.
     pub restored: Option<EntryId>,
-    /// The last index that the core has handed over. It is applied, and the machine may be ahead of it.
+    /// The last index that the core has handed over and that is applied. The machine may be ahead of it.
     pub applied: Index,
 }
 
@@ -219,6 +223,7 @@ pub struct Applier<M: Machine, A> {
     /// The last index that the core has handed over, as an entry or in a snapshot. It is behind `applied` only if the
     /// machine has skipped ahead: to a peer's snapshot (see `rescue`), or to its embedded store's state at startup.
     given: Index,
+    backlog: Backlog,
     configuration: Arc<Configuration>,
     /// The index that must be applied before a local query is answered, so that a restart shows no older state.
     least_read: Index,
@@ -295,6 +300,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             policy,
             applied: EntryId::ZERO,
             given: start.id.index,
+            backlog: Backlog::default(),
             configuration: Arc::clone(&start.configuration),
             least_read: Index::ZERO,
             waiting: BTreeMap::new(),
@@ -318,14 +324,37 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         Ok(applier)
     }
 
-    /// Carries out a task: answers the callers that proposed its entries, and starts every query whose index is
-    /// applied. Background work waits for [`Self::release_queries`] or [`Self::run_queries_inline`].
+    /// Like [`Self::process_in_cluster`], but decides about a long write at once, without reading ahead. This is correct
+    /// only if all members have the same embedded store and settings, as they do in a simulation.
     ///
     /// # Errors
-    /// If the machine cannot go on. The owner must tell all callers without an answer that the node stopped.
+    /// See [`Self::process_in_cluster`].
     pub fn process<P: Respond<M::Response>>(
         &mut self,
         task: ApplyTask<P, Reading<M::Query, A>>,
+    ) -> Result<Progress, ApplyFailure> {
+        let mut proposers = Proposers::default();
+        let mut progress = self.process_in_cluster(task, &mut proposers)?;
+        while self.backlog.is_undecided() {
+            self.decide_alone()?;
+            progress.applied = self
+                .process_in_cluster(ApplyTask::default(), &mut proposers)?
+                .applied;
+        }
+        Ok(progress)
+    }
+
+    /// Carries out a task: answers the callers that proposed its entries, and starts every query whose index is
+    /// applied. Background work waits for [`Self::release_queries`] or [`Self::run_queries_inline`].
+    ///
+    /// If entries [wait for a decision](Self::last_waiting), their callers stay in `proposers` for the next task.
+    ///
+    /// # Errors
+    /// If the machine cannot go on. The owner must tell all callers without an answer that the node stopped.
+    pub fn process_in_cluster<P: Respond<M::Response>>(
+        &mut self,
+        task: ApplyTask<P, Reading<M::Query, A>>,
+        proposers: &mut Proposers<P>,
     ) -> Result<Progress, ApplyFailure> {
         if let Some(storing) = &mut self.storing {
             storing.logged = task.durable;
@@ -334,15 +363,19 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         for event in &task.events {
             self.machine.observe(event);
         }
-        let mut proposers = Proposers::new(task.proposers);
+        proposers.extend(task.proposers);
+        self.backlog.extend(task.entries);
         let mut answers = Vec::new();
-        let mut entries = task.entries.into_iter().peekable();
         let restored = task.restore.as_ref().map(|meta| meta.id);
         if let Some(meta) = &task.restore {
             // The machine is about to be replaced, but the callers that proposed these entries wait for their
             // responses.
-            while let Some(entry) = entries.next_if(|entry| entry.id.index <= meta.id.index) {
-                answers.extend(self.apply(entry, &mut proposers)?);
+            while let Some(entry) = self.next_entry(meta.id.index) {
+                answers.extend(self.apply(entry, proposers)?);
+            }
+            if self.backlog.is_undecided() {
+                self.backlog.discard_through(meta.id.index);
+                proposers.take_through(meta.id.index).for_each(P::lose);
             }
             if self.given >= self.applied.index || meta.id.index > self.applied.index {
                 if let Some(supervisor) = self.supervisor() {
@@ -353,10 +386,12 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             self.given = meta.id.index;
             self.configuration = Arc::clone(&meta.configuration);
         }
-        for entry in entries {
-            answers.extend(self.apply(entry, &mut proposers)?);
+        while let Some(entry) = self.next_entry(Index(u64::MAX)) {
+            answers.extend(self.apply(entry, proposers)?);
         }
-        proposers.assert_all_answered();
+        if !self.backlog.is_undecided() {
+            proposers.assert_all_answered();
+        }
         self.machine.batch_applied();
         // A caller that has its response must also find everything that the command published.
         for (proposer, response) in answers {
@@ -430,7 +465,11 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             }
             Payload::Command(command) => {
                 let misses = self.misses();
+                let retry = self.storing.is_some().then(|| command.clone());
                 let applied = self.execute(id, command)?;
+                if let Some(command) = retry.filter(|_| applied.is_err() && self.was_undone()) {
+                    return self.put_back(id, command).map(|()| None);
+                }
                 if applied.is_err() && self.misses() > misses && self.rescue(id)? {
                     self.current.set(None);
                     proposers.next_for(id).into_iter().for_each(P::lose);
@@ -464,6 +503,17 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             self.finish_entry()?;
         }
         Ok(answer)
+    }
+
+    /// Reverses the bookkeeping of [`Self::apply`] for a command that was undone.
+    fn put_back(&mut self, id: EntryId, command: Bytes) -> Result<(), ApplyFailure> {
+        let payload = Payload::Command(command);
+        let entry = Entry { id, payload };
+        self.given = self.applied.index;
+        self.since.entries -= 1;
+        self.since.bytes -= entry.weight();
+        self.backlog.put_back(entry);
+        self.finish_undo()
     }
 
     /// Gives a command to the machine. The inner result is the machine's own.
@@ -544,33 +594,5 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             }
             RestoreError::Invalid(_) | RestoreError::Read(_) => ApplyFailure::Restore { id, error },
         }
-    }
-}
-
-/// The callers that proposed the entries of a task, in the order of the log.
-struct Proposers<P> {
-    rest: std::iter::Peekable<std::vec::IntoIter<(EntryId, P)>>,
-}
-
-impl<P> Proposers<P> {
-    fn new(mut proposers: Vec<(EntryId, P)>) -> Self {
-        proposers.sort_by_key(|(id, _)| id.index);
-        Self {
-            rest: proposers.into_iter().peekable(),
-        }
-    }
-
-    fn next_for(&mut self, id: EntryId) -> Option<P> {
-        self.rest
-            .next_if(|(proposed, _)| *proposed == id)
-            .map(|(_, proposer)| proposer)
-    }
-
-    fn assert_all_answered(&mut self) {
-        let left = self.rest.peek().map(|(id, _)| *id);
-        assert!(
-            left.is_none(),
-            "{left:?} was reported as committed, but is not in this batch: the core must hand over both at once"
-        );
     }
 }

@@ -119,6 +119,8 @@ pub enum DriverInput<P, R, O> {
     Persisted(WriteSeq),
     /// All entries up to this one are applied.
     Applied(Index),
+    /// The apply side keeps the entries up to this one without applying them, and needs the following ones.
+    ReadAhead(Index),
     /// The answer to [`Ports::read_log`].
     LogRead {
         /// The request.
@@ -243,6 +245,7 @@ impl<P: Ports> Driver<P> {
             DriverInput::Receive(envelope) => self.node.step(Input::Receive(envelope)),
             DriverInput::Persisted(seq) => self.node.step(Input::Persisted(seq)),
             DriverInput::Applied(index) => self.node.step(Input::Applied(index)),
+            DriverInput::ReadAhead(index) => self.node.read_ahead(index),
             DriverInput::LogRead { request, entries } => self.node.step(Input::LogRead { request, entries }),
             DriverInput::SnapshotSaved(meta) => self.node.step(Input::SnapshotSaved(meta)),
             DriverInput::BoundLog(bounds) => self.node.bound_log(bounds),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_raft::{Configuration, Entry, EntryId, Payload, SnapshotMeta};
 use quorate_segments::Segments;
 
-use crate::apply::{Applier, ApplyFailure, ApplyTask, CurrentCommand, Respond, SnapshotPolicy};
+use crate::apply::{Applier, ApplyFailure, ApplyTask, CurrentCommand, Proposers, Respond, SnapshotPolicy};
 use crate::contract::{CommandId, Machine};
 use crate::storage::Snapshots;
 
@@ -17,6 +17,8 @@ pub struct Replay<M: Machine> {
     snapshots: Option<Snapshots>,
     /// The segments of a machine that has no snapshots.
     detached: Option<Segments>,
+    /// The size of the entries that wait for the decision about a long write.
+    waiting_bytes: u64,
 }
 
 impl<M: Machine> Replay<M> {
@@ -30,6 +32,7 @@ impl<M: Machine> Replay<M> {
             members: Arc::clone(&meta.configuration),
             snapshots: Some(snapshots),
             detached: None,
+            waiting_bytes: 0,
         })
     }
 
@@ -40,6 +43,7 @@ impl<M: Machine> Replay<M> {
             members: meta.configuration,
             snapshots: None,
             detached: segments,
+            waiting_bytes: 0,
         }
     }
 
@@ -62,7 +66,8 @@ impl<M: Machine> Replay<M> {
         records.map(|it| it.segments()).or(self.detached.clone())
     }
 
-    /// Applies the next entry.
+    /// Applies the next entry. After a long write, it keeps the entries until one of them decides about that write, so
+    /// [`Self::finish`] must follow the last one.
     ///
     /// # Errors
     /// If the machine refuses it, or its segments fail.
@@ -70,11 +75,31 @@ impl<M: Machine> Replay<M> {
         if let Payload::Configuration(members) = &entry.payload {
             self.members = Arc::clone(members);
         }
+        self.waiting_bytes += entry.weight();
         let task = ApplyTask::<Nobody, _> {
             entries: vec![entry],
             ..ApplyTask::default()
         };
-        self.applier.process(task).map(drop)
+        self.applier.process_in_cluster(task, &mut Proposers::default())?;
+        if self.applier.last_waiting().is_none() {
+            self.waiting_bytes = 0;
+        } else if self.waiting_bytes > MAX_WAITING_BYTES {
+            self.finish()?;
+        }
+        Ok(())
+    }
+
+    /// Applies the entries that still wait for a decision. The log has none if the members did not need one, or if it
+    /// ends first. The write is then completed unless it exceeds the full limit here.
+    ///
+    /// # Errors
+    /// See [`Self::apply`].
+    pub fn finish(&mut self) -> Result<(), ApplyFailure> {
+        self.waiting_bytes = 0;
+        if self.applier.last_waiting().is_some() {
+            self.applier.process(ApplyTask::<Nobody, _>::default())?;
+        }
+        Ok(())
     }
 
     /// Makes [`Self::apply`] skip these commands and their retries.
@@ -87,9 +112,10 @@ impl<M: Machine> Replay<M> {
         self.applier.current_command()
     }
 
-    /// The last entry in the state.
+    /// The last entry in the state, once [`Self::finish`] has been called.
     pub fn last(&self) -> EntryId {
-        self.applier.applied()
+        let waiting = self.applier.last_waiting();
+        waiting.map_or(self.applier.applied(), |entry| entry.id)
     }
 
     /// The machine.
@@ -107,7 +133,14 @@ impl<M: Machine> Replay<M> {
     }
 
     /// The machine, for saving its state.
+    ///
+    /// # Panics
+    /// If entries still wait for [`Self::finish`].
     pub fn machine_mut(&mut self) -> &mut M {
+        assert!(
+            self.applier.last_waiting().is_none(),
+            "the state lacks entries that wait for a decision"
+        );
         self.applier.machine_mut()
     }
 }
@@ -118,3 +151,6 @@ struct Nobody;
 impl<T> Respond<T> for Nobody {
     fn respond(self, _value: T) {}
 }
+
+/// Members hold commands back while they decide, so a decision follows its write far sooner than this.
+const MAX_WAITING_BYTES: u64 = 256 << 20;

@@ -513,6 +513,10 @@ impl Core {
             return;
         }
         self.log.on_applied(index);
+        self.on_read_ahead(index);
+    }
+
+    pub(crate) fn on_read_ahead(&mut self, index: Index) {
         while let Some((_, bytes)) = self.apply.batches.pop_front_if(|(last, _)| *last <= index) {
             self.apply.bytes -= bytes;
         }

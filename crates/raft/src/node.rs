@@ -91,6 +91,12 @@ impl Node {
         Ok(Self { core, role })
     }
 
+    /// Stops counting the entries up to `index` against [`Limits::max_applying_bytes`](crate::Limits), although they
+    /// are not applied. Use it if the state machine must see later entries before it can apply an earlier one.
+    pub fn read_ahead(&mut self, index: Index) {
+        self.core.on_read_ahead(index);
+    }
+
     /// Processes one input. Call [`Self::ready`] afterward to collect the resulting work.
     ///
     /// This method runs in bounded time and performs no I/O.

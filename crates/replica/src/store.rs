@@ -9,7 +9,7 @@ use std::path::Path;
 use std::{fs, io};
 
 pub use quorate_node::contract::{
-    Checkpoint, CommandEnd, CommandStart, CorruptStore, Durability, Image, Row, Store,
+    Checkpoint, CommandEnd, CommandStart, CorruptStore, Durability, Image, Row, Store, WorkLimit,
 };
 pub(crate) use quorate_node::embedded_store::FOLDER;
 use quorate_wal::{copy_folder, inherit_owner};

@@ -140,6 +140,10 @@ impl Database {
 
     pub(crate) fn rollback(&mut self) -> Result<(), StorageError> {
         self.is_redone = true;
+        if self.writer.has_exceeded_limit() {
+            // The interrupted write may have left a large WAL file, which shrinks only after a checkpoint.
+            self.checkpointer.request();
+        }
         Ok(self.writer.rollback()?)
     }
 

@@ -133,11 +133,20 @@ pub(crate) enum Rejection {
     AfterRollback,
     #[error("`Sqlite::write` can be called only while a command or a migration is being applied")]
     OutsideCommand,
+    #[error(
+        "the write was canceled, because it exceeded `Sqlite::max_write_steps` or the free disk space; check it for \
+         endless recursion, or raise the limit"
+    )]
+    Canceled,
 }
 
 impl From<Rejection> for rusqlite::Error {
     fn from(rejection: Rejection) -> Self {
-        sqlite_error(ffi::SQLITE_AUTH, rejection)
+        if rejection == Rejection::Canceled {
+            sqlite_error(ffi::SQLITE_INTERRUPT, rejection)
+        } else {
+            sqlite_error(ffi::SQLITE_AUTH, rejection)
+        }
     }
 }
 

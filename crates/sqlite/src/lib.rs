@@ -62,6 +62,7 @@ mod image;
 mod import;
 mod integrity;
 mod mark;
+mod meter;
 mod native;
 mod readers;
 mod row_snapshot;

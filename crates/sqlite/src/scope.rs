@@ -8,6 +8,7 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use crate::error::Rejection;
+use crate::meter::Meter;
 
 /// The inputs of one closure, and what SQLite reported while it ran.
 #[derive(Debug, Default)]
@@ -16,6 +17,8 @@ pub(crate) struct Scope {
     pub(crate) time: Option<Duration>,
     /// The state of the command's random number generator.
     pub(crate) random_state: u64,
+    /// The work of the command, including its earlier closures.
+    pub(crate) meter: Meter,
     pub(crate) foreign_keys: ForeignKeys,
     /// The first operation that cannot be replicated.
     pub(crate) rejection: Option<Rejection>,
@@ -96,6 +99,16 @@ impl Scope {
 
     pub(crate) fn reject(&mut self, rejection: Rejection) {
         self.rejection.get_or_insert(rejection);
+    }
+
+    /// Counts work, and returns true if the command has exceeded its limit. The node then undoes the whole transaction.
+    pub(crate) fn measure(&mut self, count: impl FnOnce(&mut Meter)) -> bool {
+        count(&mut self.meter);
+        if self.meter.is_exceeded() {
+            self.is_rolled_back = true;
+            self.reject(Rejection::Canceled);
+        }
+        self.meter.is_exceeded()
     }
 
     /// Records that the application tried to run a statement, and returns true if that must be prevented.

@@ -26,6 +26,7 @@ use crate::writer::Access;
 pub struct Sqlite {
     on_connect: Vec<OnConnect>,
     max_wal_bytes: Option<u64>,
+    max_write_steps: Option<u64>,
     import: Option<PathBuf>,
     /// `None` until the node opens the store.
     environment: Option<Environment>,
@@ -58,6 +59,17 @@ impl Sqlite {
     #[must_use]
     pub fn max_wal_bytes(mut self, bytes: u64) -> Self {
         self.max_wal_bytes = Some(bytes);
+        self
+    }
+
+    /// Limits the work of one command or migration, in steps of SQLite's virtual machine. Each 16 bytes written count as
+    /// a step too. The default is 5 billion, which takes about a minute.
+    ///
+    /// A write that no member can finish within its limit fails with `SQLITE_INTERRUPT` on all members. You can change
+    /// the setting with a rolling restart.
+    #[must_use]
+    pub fn max_write_steps(mut self, steps: u64) -> Self {
+        self.max_write_steps = Some(steps);
         self
     }
 

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod differential;
+mod long_writes;
 /// The `sqlite.rs` example of release 0.2.1, unchanged.
 #[rustfmt::skip]
 #[allow(dead_code, clippy::all, clippy::restriction, clippy::pedantic, reason = "the file is frozen")]

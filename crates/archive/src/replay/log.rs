@@ -128,6 +128,7 @@ pub(super) fn apply_log<M: Machine>(
             .key_error()
             .unwrap_or(ArchiveError::Broken { damage, reached }));
     }
+    replay.state.replay.finish().map_err(ArchiveError::local)?;
     Ok(replay.outcome())
 }
 

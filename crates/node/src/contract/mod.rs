@@ -17,7 +17,9 @@ pub use command_id::{CommandId, InvalidCommandId};
 pub use framing::{pinned_index, without_stamp};
 pub use machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 pub use query::{Cancellation, QueryTask};
-pub use store::{Checkpoint, CommandEnd, CommandStart, CorruptStore, Durability, Image, Row, Store, Swap};
+pub use store::{
+    Checkpoint, CommandEnd, CommandStart, CorruptStore, Durability, Image, Row, Store, Swap, WorkLimit,
+};
 pub use supervision::{
     Difference, Effect, Pause, Program, ReadBack, Supervise, Tick, TooNew, begin_checked_snapshot,
 };

@@ -60,6 +60,18 @@ pub trait Store: Swap + Send {
         CommandEnd::Completed
     }
 
+    /// Returns true if the store obeys [`CommandStart::work_limit`] and [`CommandStart::canceled_write`]. The cluster can
+    /// then cancel a write that would never end. This requires [`Self::rollback`].
+    fn limits_work(&self) -> bool {
+        false
+    }
+
+    /// Returns true if the last command was interrupted at its [`WorkLimit`]. It must have ended with
+    /// [`CommandEnd::RolledBack`].
+    fn has_exceeded_limit(&self) -> bool {
+        false
+    }
+
     /// Returns true if the store should be committed after the current log entry, for example because executing the
     /// transaction's commands again after a rollback would be expensive.
     fn wants_commit(&self) -> bool {
@@ -156,6 +168,23 @@ pub struct CommandStart {
     /// Set when a command that ended with [`CommandEnd::RolledBack`] is executed again. The store must execute only
     /// this many writes, and fail the others without executing them.
     pub write_limit: Option<u64>,
+    /// How much work the command may do.
+    pub work_limit: WorkLimit,
+    /// Set if the cluster has canceled a write of this command. The store must execute only this many writes, and fail
+    /// the others with an error that is the same on every member.
+    pub canceled_write: Option<u64>,
+}
+
+/// The work after which a store interrupts a command. The store defines the amounts, and they may differ between members.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WorkLimit {
+    /// The command must not be interrupted.
+    #[default]
+    None,
+    /// The work that a member may do without the agreement of the others. It must be a small fraction of the full limit.
+    Preliminary,
+    /// The work after which the member asks the others to cancel the write.
+    Full,
 }
 
 /// The state of a store's transaction after a command.

@@ -47,6 +47,24 @@ pub trait Supervise {
     /// If this member must stop.
     fn apply_own(&mut self, id: EntryId, entry: &[u8]) -> Result<Effect, ApplyError>;
 
+    /// Returns true once if the last entry has failed only because it was undone. It must be applied again when
+    /// [`Self::awaits_decision`] has become false, and no later entry may be applied until then.
+    fn take_undone(&mut self) -> bool;
+
+    /// True while the members have not decided whether to complete or cancel a long write in the next entry.
+    fn awaits_decision(&self) -> bool;
+
+    /// Examines an entry of the supervisor's own that follows the undecided one. Call it in log order, until the
+    /// decision is found.
+    fn read_ahead(&mut self, entry: &[u8]);
+
+    /// Returns true if the undecided entry must be applied now as a *probe*, which is undone in any case. `read` is the
+    /// last entry that has been examined.
+    fn begin_probe(&mut self, read: Index, committed: Index) -> bool;
+
+    /// Takes the result of the probe as the decision.
+    fn decide_alone(&mut self);
+
     /// Returns the entries that this member is to propose now. `members` are those that keep the state.
     fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Vec<Bytes>;
 
@@ -189,6 +207,8 @@ pub struct Program {
     pub state: u64,
     /// True if its release of Quorate can apply the entry that rewinds the replicated time.
     pub can_rewind: bool,
+    /// True if its release of Quorate can cancel a long write.
+    pub can_cancel: bool,
 }
 
 /// The error returned when a command is not applied because some members do not support it yet, or because it must

@@ -128,6 +128,7 @@ impl Report {
             state: self.program.map_or(0, |program| program.state),
             archived_index: self.archived_index.0,
             can_rewind: self.program.is_some_and(|program| program.can_rewind),
+            can_cancel: self.program.is_some_and(|program| program.can_cancel),
             backup_url_checksum: self.backup.url_checksum,
             backup_lag: micros(self.backup.lag),
             backup_retention_seconds: self.backup.retention_seconds,
@@ -199,6 +200,7 @@ impl Report {
                 commands: wire.commands,
                 state: wire.state,
                 can_rewind: wire.can_rewind,
+                can_cancel: wire.can_cancel,
             }),
             archived_index: Index(wire.archived_index),
             backup: BackupReport {
@@ -299,6 +301,8 @@ struct WireReport {
     backup_seat: Option<u64>,
     #[prost(uint64, optional, tag = "42")]
     backup_diverged_lineage: Option<u64>,
+    #[prost(bool, tag = "43")]
+    can_cancel: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -173,6 +173,9 @@ impl<M: Machine> Stopped<'_, M> {
         if skipped > MOST_NOTES {
             self.lose(format!("a total of {skipped} log entries are unrecoverable"))?;
         }
+        if let Err(failure) = replay.finish() {
+            self.lose(failure.to_string())?;
+        }
         Ok(())
     }
 

@@ -155,6 +155,7 @@ fn weight<M: Machine>(request: &Request<M>) -> u64 {
         | DriverInput::Receive(_)
         | DriverInput::Persisted(_)
         | DriverInput::Applied(_)
+        | DriverInput::ReadAhead(_)
         | DriverInput::LogRead { .. }
         | DriverInput::SnapshotSaved(_)
         | DriverInput::BoundLog(_)
@@ -177,6 +178,7 @@ fn fail<M: Machine>(request: Request<M>, failure: Failure) {
         | DriverInput::Receive(_)
         | DriverInput::Persisted(_)
         | DriverInput::Applied(_)
+        | DriverInput::ReadAhead(_)
         | DriverInput::LogRead { .. }
         | DriverInput::SnapshotSaved(_)
         | DriverInput::BoundLog(_)

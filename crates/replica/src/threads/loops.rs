@@ -11,9 +11,9 @@ use tokio::sync::oneshot;
 
 use super::ports::{ApplyWork, LogWork, SnapshotWork};
 use super::queues::Queues;
-use super::requests::Asker;
+use super::requests::{Asker, Proposer};
 use super::supervising::Supervising;
-use crate::apply::{Applier, ApplyFailure};
+use crate::apply::{Applier, ApplyFailure, Proposers};
 use crate::archive::Archiving;
 use crate::config::Observer;
 use crate::driver::DriverInput;
@@ -25,6 +25,8 @@ use crate::storage::{LogReader, ProgressFile, Snapshots, StorageError};
 /// The loop that owns the state machine.
 pub(super) struct ApplyLoop<M: Machine> {
     pub(super) applier: Applier<M, Asker<M>>,
+    /// The callers whose commands wait for the decision about a long write.
+    pub(super) proposers: Proposers<Proposer<M>>,
     pub(super) queues: Arc<Queues<M>>,
     pub(super) snapshots: Snapshots,
     pub(super) host: Host,
@@ -51,6 +53,7 @@ impl<M: Machine> ApplyLoop<M> {
             self.queues.stop_signal.fail_to_apply(error, command);
             // Callers that wait for this work learn that the node has stopped.
             self.queues.apply.abandon();
+            self.proposers = Proposers::default();
         }
     }
 
@@ -61,7 +64,7 @@ impl<M: Machine> ApplyLoop<M> {
                 self.carry_out(work)?;
             }
             if let Some(supervising) = &mut self.supervising {
-                supervising.after_batch(&mut self.applier, &self.queues.inbox);
+                supervising.after_batch(&mut self.applier, &self.queues.inbox)?;
             }
             self.queues.queries.submit(self.applier.release_queries()?);
             // Asked first, so that most batches need no look at the clock.
@@ -102,7 +105,7 @@ impl<M: Machine> ApplyLoop<M> {
                     // The installation interrupts background queries, so let the quick ones finish first.
                     self.queues.queries.drain();
                 }
-                let progress = self.applier.process(task)?;
+                let progress = self.applier.process_in_cluster(task, &mut self.proposers)?;
                 if let Some(id) = progress.restored {
                     // Before `Applied`, which the core ignores until it knows that the snapshot was restored.
                     self.queues.inbox.complete(DriverInput::Restored(id));
@@ -113,6 +116,9 @@ impl<M: Machine> ApplyLoop<M> {
                     archiving.note_applied(self.applier.applied().index, self.revision());
                 }
                 self.report(DriverInput::Applied(progress.applied));
+                if let Some(entry) = self.applier.last_waiting() {
+                    self.queues.inbox.complete(DriverInput::ReadAhead(entry.id.index));
+                }
             }
             ApplyWork::Local(reading) => self.applier.read_local(reading),
             ApplyWork::BeginSnapshot(asker) => {

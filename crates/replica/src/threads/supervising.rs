@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::inbox::Inbox;
 use super::requests::Asker;
-use crate::apply::Applier;
+use crate::apply::{Applier, ApplyFailure};
 use crate::machine::Machine;
 use crate::supervision::Supervision;
 
@@ -27,11 +27,15 @@ impl Supervising {
     }
 
     /// Call it after each batch of work, and at [`Self::next_tick`].
-    pub(super) fn after_batch<M: Machine>(&mut self, applier: &mut Applier<M, Asker<M>>, inbox: &Inbox<M>) {
+    pub(super) fn after_batch<M: Machine>(
+        &mut self,
+        applier: &mut Applier<M, Asker<M>>,
+        inbox: &Inbox<M>,
+    ) -> Result<(), ApplyFailure> {
         self.supervision.announce();
         let now = Instant::now();
         if now < self.next_tick() {
-            return;
+            return Ok(());
         }
         let status = Arc::clone(&self.status.borrow());
         let time_of_day = self.supervision.time.now();
@@ -52,5 +56,6 @@ impl Supervising {
         if let Some(pause) = pause.filter(|_| self.supervision.notices.pause().is_none()) {
             tracing::info!(node = %status.id, reason = ?pause, "resumed applying commands after a pause");
         }
+        applier.probe(status.commit_index)
     }
 }

@@ -19,7 +19,7 @@ use super::requests::Asker;
 use super::segments::{self, SegmentLoop};
 use super::supervising::Supervising;
 use super::{DiskWatch, PeerWork, spawn_guarded};
-use crate::apply::{Applier, CurrentCommand};
+use crate::apply::{Applier, CurrentCommand, Proposers};
 use crate::archive::Archiving;
 use crate::config::Config;
 use crate::error::StartError;
@@ -108,6 +108,7 @@ impl<M: Machine> Workers<M> {
         };
         let apply = ApplyLoop {
             applier,
+            proposers: Proposers::default(),
             supervising: self.supervising.take(),
             archiving: self.archiving.clone(),
             queues: Arc::clone(&queues),

@@ -18,6 +18,7 @@ pub(crate) use self::read_ahead::with_backward_read_ahead;
 pub(crate) use self::statement::OwnedStatement;
 pub(crate) use self::trace::watch_statements;
 pub(crate) use self::vfs::{take_failed_file, vfs_for, with_limited_temporary_files};
+use crate::meter::PROGRESS_STEPS;
 use crate::scope::Scope;
 
 pub(crate) fn reset_last_insert_rowid(db: &Connection) {
@@ -50,7 +51,8 @@ pub(crate) fn has_deferred_violations(db: &Connection) -> bool {
 
 /// Records a rollback of the whole transaction in the current scope, and interrupts the scope's later statements.
 ///
-/// The progress handler that does so is installed only then, because it slows statements down. The caller removes it.
+/// The progress handler that does so is installed only then, because it slows statements down. The caller replaces it
+/// by calling [`count_steps`].
 pub(crate) fn watch_for_rollback(db: &Connection) {
     unsafe extern "C" fn on_rollback(handle: *mut c_void) {
         if Scope::current(|scope| scope.is_rolled_back = true).is_some() {
@@ -67,6 +69,15 @@ pub(crate) fn watch_for_rollback(db: &Connection) {
 
     // SAFETY: the hook's argument is the connection itself, so it is valid whenever the hook is called.
     unsafe { ffi::sqlite3_rollback_hook(db.handle(), Some(on_rollback), db.handle().cast()) };
+}
+
+/// Counts the steps of the current scope's statements, and interrupts them at the command's limit.
+pub(crate) fn count_steps(db: &mut Connection) -> rusqlite::Result<()> {
+    let count = |scope: &mut Scope| scope.measure(|meter| meter.add_steps(PROGRESS_STEPS.into()));
+    db.progress_handler(
+        PROGRESS_STEPS.into(),
+        Some(move || Scope::current(count).unwrap_or(false)),
+    )
 }
 
 /// Reads from the database file, with zeros beyond its end.

@@ -7,9 +7,10 @@ use std::{mem, ptr};
 use rusqlite::{Connection, ffi};
 
 use crate::error::Rejection;
+use crate::meter::STATEMENT_STEPS;
 use crate::scope::Scope;
 
-/// While `code` runs, rejects `EXPLAIN`, and empties the statement cache after each schema change.
+/// While `code` runs, counts the statements, rejects `EXPLAIN`, and empties the statement cache after each schema change.
 ///
 /// This uses the profile event, because SQLite reports no other one for `EXPLAIN`. The event reads the clock twice per
 /// statement, which is cheap in a command, where the VFS returns the entry's time.
@@ -41,6 +42,7 @@ unsafe extern "C" fn on_finished(
     let is_explain = unsafe { ffi::sqlite3_stmt_isexplain(statement.cast()) != 0 };
     // SAFETY: as above.
     let is_write = unsafe { ffi::sqlite3_stmt_readonly(statement.cast()) == 0 };
+    Scope::current(|scope| scope.measure(|meter| meter.add_steps(STATEMENT_STEPS)));
     if is_explain {
         Scope::current(|scope| scope.reject(Rejection::Explain));
     } else if is_write && Scope::current(|scope| mem::take(&mut scope.needs_cache_flush)) == Some(true) {

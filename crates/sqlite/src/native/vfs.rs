@@ -19,6 +19,7 @@ use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 
 use super::read_ahead;
 use crate::files::Files;
+use crate::meter::SPACE_CHECK_BYTES;
 use crate::scope::Scope;
 
 thread_local! {
@@ -189,10 +190,16 @@ unsafe extern "C" fn write(
     unsafe {
         let methods = (*file).pMethods.cast::<Methods>();
         let write = (*methods).default.xWrite.expect("every file can be written");
+        let lacks_space = || is_short_of_space(&path_of((*methods).name));
+        let start = offset.unsigned_abs();
+        let bytes = u64::from(length.unsigned_abs());
         // A query writes only to temporary files.
-        let reaches_next_step =
-            offset / SPACE_CHECK_BYTES != (offset + i64::from(length)) / SPACE_CHECK_BYTES;
-        if reaches_next_step && IS_IN_QUERY.get() && is_short_of_space(&path_of((*methods).name)) {
+        let reaches_next_step = start / SPACE_CHECK_BYTES != (start + bytes) / SPACE_CHECK_BYTES;
+        if reaches_next_step && IS_IN_QUERY.get() && lacks_space() {
+            return ffi::SQLITE_FULL;
+        }
+        // A single step can write a gigabyte, so the progress handler would be too late.
+        if Scope::current(|scope| scope.measure(|meter| meter.add_bytes(bytes, lacks_space))) == Some(true) {
             return ffi::SQLITE_FULL;
         }
         recorded(write(file, buffer, length, offset), (*methods).name)
@@ -233,8 +240,6 @@ unsafe fn path_of(name: ffi::sqlite3_filename) -> PathBuf {
 }
 
 const PREFETCH_BYTES: u16 = 32 << 10;
-/// How much a query may write to a temporary file before the free space is measured again.
-const SPACE_CHECK_BYTES: i64 = 8 << 20;
 const TEMPORARY_FILE: &str = "temporary";
 /// 1970-01-01 is Julian day 2,440,587.5.
 const UNIX_EPOCH_IN_JULIAN_MILLIS: i64 = 2_440_587 * 86_400_000 + 43_200_000;

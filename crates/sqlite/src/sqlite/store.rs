@@ -14,6 +14,7 @@ use crate::error::{StorageError, not_open};
 use crate::failure::Failure;
 use crate::files::Files;
 use crate::import::{self, ImportError};
+use crate::meter::DEFAULT_MAX_STEPS;
 use crate::readers::{Admission, Readers};
 use crate::row_snapshot::RowLoader;
 use crate::{contents, image, integrity, mark, vacuum};
@@ -85,7 +86,9 @@ impl Store for Sqlite {
 
     fn begin_command(&mut self, start: CommandStart) {
         if let Some(database) = &self.database {
-            database.writer.begin_command(start);
+            database
+                .writer
+                .begin_command(start, self.max_write_steps.unwrap_or(DEFAULT_MAX_STEPS));
         }
     }
 
@@ -93,6 +96,16 @@ impl Store for Sqlite {
         self.database
             .as_ref()
             .map_or(CommandEnd::Completed, |database| database.writer.end_command())
+    }
+
+    fn limits_work(&self) -> bool {
+        true
+    }
+
+    fn has_exceeded_limit(&self) -> bool {
+        self.database
+            .as_ref()
+            .is_some_and(|database| database.writer.has_exceeded_limit())
     }
 
     fn wants_commit(&self) -> bool {

@@ -14,6 +14,7 @@ pub(super) fn install(db: &mut Connection) -> Result<(), StorageError> {
     db.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, true)?;
     db.authorizer(Some(authorizer::authorize))?;
     native::watch_for_rollback(db);
+    native::count_steps(db)?;
     // After a rollback, the connection is in autocommit mode. Nothing may be committed without a mark.
     db.commit_hook(Some(|| Scope::current(|_| ()).is_some()))?;
     db.update_hook(Some(|action, _database: &str, table: &str, rowid| {

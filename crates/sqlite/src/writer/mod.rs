@@ -24,8 +24,9 @@ use rusqlite::{Connection, ffi};
 use self::savepoint::Savepoint;
 use crate::error::{Rejection, StorageError, sqlite_error};
 use crate::failure::Failure;
+use crate::meter::Meter;
 use crate::scope::{ForeignKeys, Scope};
-use crate::{mark, schema};
+use crate::{mark, native, schema};
 
 pub(crate) struct Writer {
     /// Declared before `db`, so that they are dropped first.
@@ -35,6 +36,8 @@ pub(crate) struct Writer {
     foreign_keys: ForeignKeys,
     rejected_functions: BTreeSet<String>,
     command: Cell<Option<Command>>,
+    /// True if the last command was interrupted at its limit.
+    has_exceeded_limit: Cell<bool>,
     has_savepoint: Cell<bool>,
     features: Cell<schema::Features>,
     /// True if the schema or the statistics may have changed in the open transaction.
@@ -55,6 +58,7 @@ pub(crate) enum Access {
 struct Command {
     start: CommandStart,
     random_state: u64,
+    meter: Meter,
     /// The number of closures that have run without causing a rollback.
     completed: u64,
     is_rolled_back: bool,
@@ -84,6 +88,7 @@ impl Writer {
             },
             rejected_functions,
             command: Cell::new(None),
+            has_exceeded_limit: Cell::new(false),
             has_savepoint: Cell::new(false),
             features: Cell::new(schema::features(&db)?),
             has_schema_changes: Cell::new(false),
@@ -117,7 +122,7 @@ impl Writer {
 
     /// Discards the open transaction, unless SQLite has already done so, and begins another one.
     pub(crate) fn rollback(&mut self) -> rusqlite::Result<()> {
-        self.db.progress_handler(0, None::<fn() -> bool>)?;
+        native::count_steps(&mut self.db)?;
         if !self.db.is_autocommit() {
             self.db.execute_batch("ROLLBACK")?;
         }
@@ -127,22 +132,30 @@ impl Writer {
         self.begin()
     }
 
-    pub(crate) fn begin_command(&self, start: CommandStart) {
+    pub(crate) fn begin_command(&self, start: CommandStart, max_steps: u64) {
         self.command.set(Some(Command {
             start,
             random_state: start.seed,
+            meter: Meter::new(start.work_limit, max_steps),
             completed: 0,
             is_rolled_back: false,
         }));
     }
 
     pub(crate) fn end_command(&self) -> CommandEnd {
-        match self.command.take() {
+        let command = self.command.take();
+        self.has_exceeded_limit
+            .set(command.is_some_and(|it| it.meter.is_exceeded()));
+        match command {
             Some(command) if command.is_rolled_back => CommandEnd::RolledBack {
                 earlier_writes: command.completed,
             },
             Some(_) | None => CommandEnd::Completed,
         }
+    }
+
+    pub(crate) fn has_exceeded_limit(&self) -> bool {
+        self.has_exceeded_limit.get()
     }
 
     /// Runs the application's closure, and keeps its changes only if it succeeds and can be replicated.
@@ -187,7 +200,11 @@ impl Writer {
             {
                 return Err(Rejection::AfterRollback.into());
             }
+            Some(command) if command.start.canceled_write == Some(command.completed) => {
+                return Err(Rejection::Canceled.into());
+            }
             Some(command) => {
+                scope.meter = command.meter;
                 scope.time = Some(command.start.time);
                 scope.random_state = command.random_state;
             }

@@ -91,6 +91,7 @@ impl Drop for Savepoint<'_> {
             .update(|earlier| earlier || scope.needs_reset);
         if let Some(mut command) = writer.command.get() {
             command.random_state = scope.random_state;
+            command.meter = scope.meter;
             command.is_rolled_back = scope.is_rolled_back;
             command.completed += u64::from(!scope.is_rolled_back);
             writer.command.set(Some(command));

@@ -1,4 +1,4 @@
-//! Three nodes with real files and loopback connections, each of which can run a different build.
+//! Nodes with real files and loopback connections, each of which can run a different build.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -22,10 +22,13 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn new() -> Self {
+        Self::with_size(3)
+    }
+
+    pub(super) fn with_size(size: u64) -> Self {
+        let listener = |id| (id, Arc::new(TcpListener::bind("127.0.0.1:0").unwrap()));
         Self {
-            listeners: IDS
-                .map(|id| (id, Arc::new(TcpListener::bind("127.0.0.1:0").unwrap())))
-                .into(),
+            listeners: (1..=size).map(listener).collect(),
             members: BTreeMap::new(),
             directory: TempDir::new().unwrap(),
         }
@@ -46,7 +49,10 @@ impl Cluster {
     }
 
     pub(super) fn config(&self, id: u64) -> Config {
-        let peers = IDS.map(|id| (id, self.listeners[&id].local_addr().unwrap().to_string()));
+        let peers = self
+            .listeners
+            .iter()
+            .map(|(id, port)| (*id, port.local_addr().unwrap().to_string()));
         let mut config = Config::new(id).peers(peers).data_dir(self.path(&id.to_string()));
         config.listener = Some(Arc::clone(&self.listeners[&id]));
         config.request_timeout = TIMEOUT;
@@ -94,6 +100,11 @@ impl Cluster {
         if let Err(error) = response {
             assert!(attempts > 1 && error.contains("receipts.id"), "{error}");
         }
+    }
+
+    /// Returns the response to `sql`, which may be applied more than once.
+    pub(super) fn try_write(&self, id: u64, sql: &str) -> Result<(), String> {
+        eventually("a write is answered", || self.members[&id].propose(sql))
     }
 
     pub(super) fn select(&self, id: u64, sql: &'static str) -> String {

@@ -6,6 +6,7 @@ mod exports;
 mod harness;
 mod managed;
 mod moving;
+mod runaway;
 
 use std::sync::mpsc;
 

@@ -65,10 +65,15 @@ impl ChangeLog {
         self.kept.back().map_or(self.forgotten, |change| change.number)
     }
 
+    /// The number that the next change gets, if the entry `index` publishes it.
+    pub(super) fn next_number(&self, index: Index) -> u64 {
+        self.last().max(index.0 - index.0 % RESTORE_GAP).saturating_add(1)
+    }
+
     /// Adds a change of the entry `index`. The changes of an entry stay until later ones weigh `max_bytes`, so that a
     /// subscriber that is up to date gets them however many they are.
     pub(super) fn push(&mut self, value: Bytes, index: Index, max_bytes: usize) {
-        let number = self.last().max(index.0 - index.0 % RESTORE_GAP).saturating_add(1);
+        let number = self.next_number(index);
         let change = Change { number, value };
         self.bytes += change.weight();
         let is_same_entry = self.last_entry.replace(index) == Some(index);

@@ -57,6 +57,8 @@ pub(crate) struct Effects {
     pub(super) outputs: Option<Fields>,
     pub(super) cancel_results: CancelResults,
     pub(super) migration_mode: MigrationMode,
+    /// The changes of an attempt that may still be undone, each with its [`Publishes::KEPT_BYTES`].
+    pub(super) unpublished: Option<Vec<(bytes::Bytes, usize)>>,
 }
 
 /// Lets a dry run find out that an application has only an infallible `migrate`, without calling it.
@@ -98,6 +100,7 @@ impl Effects {
             outputs: None,
             cancel_results: CancelResults::Ignored,
             migration_mode: MigrationMode::Real,
+            unpublished: None,
         }
     }
 
@@ -110,6 +113,35 @@ impl Effects {
             calls: inputs.earlier_calls,
             cancel_results: CancelResults::Replaying(inputs.cancel_results.clone()),
             ..Self::new(program)
+        }
+    }
+
+    /// Makes the following calls reversible, until [`Self::keep_attempt`] or [`Self::undo_attempt`].
+    pub(super) fn begin_attempt(&mut self) {
+        self.timers.begin_attempt();
+        self.unpublished = Some(Vec::new());
+    }
+
+    pub(super) fn keep_attempt(&mut self) {
+        self.timers.keep_attempt();
+        for (change, kept_bytes) in self.unpublished.take().into_iter().flatten() {
+            self.notices.changes().push(change, self.id.index, kept_bytes);
+        }
+    }
+
+    pub(super) fn undo_attempt(&mut self) {
+        self.timers.undo_attempt();
+        self.unpublished = None;
+        // The hashes cannot be taken back, so this member's outputs are unknown until the next check.
+        self.outputs = None;
+    }
+
+    /// One more than the number of the last change, including those that are not visible yet.
+    fn change_position(&self) -> u64 {
+        let changes = self.notices.changes();
+        match self.unpublished.as_ref().map_or(0, Vec::len) {
+            0 => changes.last().saturating_add(1),
+            count => changes.next_number(self.id.index).saturating_add(count as u64),
         }
     }
 
@@ -138,7 +170,7 @@ impl Effects {
         CommandStart {
             time: Duration::from_micros(self.time),
             seed: self.seed_of(self.calls + 1),
-            write_limit: None,
+            ..CommandStart::default()
         }
     }
 
@@ -274,12 +306,14 @@ impl<S: Publishes> Context<'_, S> {
     /// If the change does not survive a serialization round trip unchanged, it is dropped and the node reports a
     /// health finding.
     pub fn publish(&mut self, change: S::Change) {
-        let position = self.effects.notices.last_change().saturating_add(1);
-        if let Some(bytes) = self.encode(format_args!("a published change"), "change", position, &change) {
-            self.effects
-                .notices
-                .changes()
-                .push(bytes, self.index(), S::KEPT_BYTES);
+        let position = self.effects.change_position();
+        let Some(bytes) = self.encode(format_args!("a published change"), "change", position, &change) else {
+            return;
+        };
+        let index = self.index();
+        match &mut self.effects.unpublished {
+            Some(unpublished) => unpublished.push((bytes, S::KEPT_BYTES)),
+            None => self.effects.notices.changes().push(bytes, index, S::KEPT_BYTES),
         }
     }
 }

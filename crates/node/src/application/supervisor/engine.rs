@@ -3,6 +3,7 @@
 mod dry_run;
 mod error;
 mod hashing;
+mod limiting;
 mod proposing;
 mod redo;
 mod snapshots;
@@ -25,7 +26,8 @@ use self::redo::{Journal, Work};
 use super::REPEAT_AFTER;
 use super::comparison::{Comparison, Memory};
 use super::context::Effects;
-use super::entries::{Own, Shift};
+use super::entries::{Own, Shift, WritePosition};
+use super::long_writes::{Attempt, LongWrites};
 use super::notices::{Notices, Trouble};
 use super::stamp::Stamp;
 use super::state_digest::RowsDigest;
@@ -81,6 +83,11 @@ pub(crate) struct Supervisor<A> {
     row_hash: Option<RowsDigest>,
     turns: Turns,
     trials: Trials,
+    long_writes: LongWrites,
+    /// The limits for the current calls of the application.
+    attempt: Attempt,
+    /// The write at which the last call has exceeded its limit. The caller must undo that call.
+    stopped_at: Option<WritePosition>,
     /// The route of the upgrade from the given version. Finding it takes a dry run.
     route: Option<(u32, Route)>,
     /// A failure of the store during a tick, until the applier takes it.
@@ -139,6 +146,7 @@ impl<A: Application> Supervisor<A> {
             commands: commands.hash(),
             state: state.hash(),
             can_rewind: true,
+            can_cancel: true,
         };
         let effects = Effects {
             outputs: A::COMPARES_STATES.then(Fields::default),
@@ -148,6 +156,9 @@ impl<A: Application> Supervisor<A> {
             has_store: application.embedded_store().is_some(),
             application,
             trials: Trials::new(Arc::clone(&effects.notices)),
+            long_writes: LongWrites::new(Arc::clone(&effects.notices)),
+            attempt: Attempt::default(),
+            stopped_at: None,
             route: None,
             store_failure: None,
             effects,
@@ -182,12 +193,14 @@ impl<A: Application> Supervisor<A> {
             // A new cluster begins at the proposer's version. Commands of releases without stamps count as version 1.
             self.begin_with(stamp.version.max(1), stamp.time)?;
         }
-        self.advance(stamp.time)?;
-        self.comparison.note_change();
-        self.call(Work::Command(bytes), |application, effects| {
-            application.apply(command, effects)
+        self.within_limit(id, |supervisor| {
+            supervisor.advance(stamp.time)?;
+            supervisor.comparison.note_change();
+            let apply = |application: &mut A, effects: &mut Effects| application.apply(command, effects);
+            supervisor
+                .call(Work::Command(bytes), apply)
+                .map_err(EntryError::Application)
         })
-        .map_err(EntryError::Application)
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<(A::Command, Stamp), DecodeError> {
@@ -269,14 +282,14 @@ impl<A: Application> Supervisor<A> {
                 self.effects.time = to;
                 self.settles_at = to.saturating_add(micros(SETTLING));
             }
-            Own::Time(time) | Own::Shift(Shift { to: time, .. }) => {
-                if matches!(own, Own::Shift(_)) && time > self.effects.time {
-                    self.effects.time = time;
-                    self.waited = Duration::ZERO;
+            Own::Time(time) | Own::Shift(Shift { to: time, .. }) => self.within_limit(id, |supervisor| {
+                if matches!(own, Own::Shift(_)) && time > supervisor.effects.time {
+                    supervisor.effects.time = time;
+                    supervisor.waited = Duration::ZERO;
                 }
-                self.timeout = Duration::ZERO;
-                self.advance(time)?;
-            }
+                supervisor.timeout = Duration::ZERO;
+                supervisor.advance(time)
+            })?,
             Own::Check(_) | Own::Found(_) | Own::Verdict(_) if !self.compares => {}
             Own::Check(check) => return Ok(self.check(id.index, check)),
             Own::Found(found) => self.comparison.on_found(found),
@@ -292,6 +305,8 @@ impl<A: Application> Supervisor<A> {
             Own::Trial(trial) => self.trials.on_trial(id, trial),
             Own::Report(report) => self.trials.on_report(report),
             Own::Abandon(trial) => self.trials.abandon(Index(trial)),
+            Own::Exceeded(report) => self.long_writes.on_exceeded(&report),
+            Own::Decision(decision) => return Ok(self.apply_decision(&decision)),
         }
         Ok(Effect::None)
     }
@@ -405,8 +420,35 @@ impl<A: Application> Supervise for Supervisor<A> {
         applied.map_err(|error| error.at_entry(id))
     }
 
+    fn take_undone(&mut self) -> bool {
+        self.long_writes.take_undone()
+    }
+
+    fn awaits_decision(&self) -> bool {
+        self.long_writes.is_waiting()
+    }
+
+    fn read_ahead(&mut self, entry: &[u8]) {
+        // An entry of a newer release stops the member when it is applied.
+        if let Some(own) = Own::of_entry(entry) {
+            self.long_writes.read_ahead(&own);
+        }
+    }
+
+    fn begin_probe(&mut self, read: Index, committed: Index) -> bool {
+        self.long_writes.begin_probe(read, committed)
+    }
+
+    fn decide_alone(&mut self) {
+        self.long_writes.decide_alone();
+    }
+
     fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Vec<Bytes> {
-        let mut entries: Vec<Own> = Vec::new();
+        let mut entries = self.long_writes.tick(tick, members);
+        if self.long_writes.is_waiting() {
+            // Any other entry would only wait behind the undecided one, and be proposed again.
+            return entries.into_iter().map(Own::into_entry).collect();
+        }
         // Followers call this too, because it measures how long the timers have waited.
         let time = self.due_time(tick);
         self.effects.notices.set_log_time(self.effects.time);

@@ -41,6 +41,12 @@ pub(super) enum Own {
     /// The trial at this index has timed out.
     #[prost(uint64, tag = "10")]
     Abandon(u64),
+    /// A member could not finish an entry within the embedded store's limit.
+    #[prost(message, tag = "11")]
+    Exceeded(Exceeded),
+    /// Whether a long write is completed or canceled.
+    #[prost(message, tag = "12")]
+    Decision(Decision),
     // Tag 15 is reserved for `contract::pin`.
 }
 
@@ -66,6 +72,50 @@ pub(super) struct Report {
     /// `None` if they passed.
     #[prost(string, optional, tag = "4")]
     pub(super) error: Option<String>,
+}
+
+/// Identifies one decision about an entry with a long write.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
+pub(super) struct Question {
+    /// The index of the entry.
+    #[prost(uint64, tag = "1")]
+    pub(super) entry: u64,
+    /// The number of the entry's writes that earlier decisions have canceled.
+    #[prost(uint64, tag = "2")]
+    pub(super) round: u64,
+}
+
+/// Identifies a write within its entry.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
+pub(super) struct WritePosition {
+    /// The number of the entry's earlier calls of the application, which are timers.
+    #[prost(uint64, tag = "1")]
+    pub(super) call: u64,
+    /// The number of the call's earlier writes.
+    #[prost(uint64, tag = "2")]
+    pub(super) write: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Exceeded {
+    #[prost(message, required, tag = "1")]
+    pub(super) question: Question,
+    #[prost(uint64, tag = "2")]
+    pub(super) member: u64,
+    #[prost(message, required, tag = "3")]
+    pub(super) at: WritePosition,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Decision {
+    #[prost(message, required, tag = "1")]
+    pub(super) question: Question,
+    /// The write that fails, together with the later ones of its call. `None` if the entry runs without a limit.
+    #[prost(message, optional, tag = "2")]
+    pub(super) cancel: Option<WritePosition>,
+    /// The members that have exceeded the limit, if a write is canceled.
+    #[prost(uint64, repeated, tag = "3")]
+    pub(super) members: Vec<u64>,
 }
 
 /// The ID of a [`Trial`] entry.
@@ -126,6 +176,9 @@ pub(super) struct Upgrade {
     /// The trial that has passed, if there was one. The migrations get its index, term and seed again.
     #[prost(message, optional, tag = "5")]
     pub(super) trial: Option<TrialId>,
+    /// True if the cluster may cancel long writes in the following entries.
+    #[prost(bool, tag = "6")]
+    pub(super) limits_work: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -149,7 +202,7 @@ pub(super) struct Found {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Wire {
-    #[prost(oneof = "Own", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "Own", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     own: Option<Own>,
 }
 
@@ -159,7 +212,12 @@ impl Own {
         // one `oneof`, a reader takes the last that it knows.
         let is_optional = matches!(
             self,
-            Self::Turn(_) | Self::Trial(_) | Self::Report(_) | Self::Abandon(_)
+            Self::Turn(_)
+                | Self::Trial(_)
+                | Self::Report(_)
+                | Self::Abandon(_)
+                | Self::Exceeded(_)
+                | Self::Decision(Decision { cancel: None, .. })
         );
         let filler = is_optional.then(|| Self::Found(Found::default()));
         let filler = Wire { own: filler }.encode_to_vec();
@@ -202,6 +260,15 @@ pub(crate) fn describe(entry: &[u8]) -> Option<String> {
             )
         }
         Own::Abandon(trial) => format!("the migration trial at entry {trial} timed out"),
+        Own::Exceeded(report) => format!(
+            "a write in entry {} exceeded the embedded store's limit on {}",
+            report.question.entry,
+            NodeId(report.member)
+        ),
+        Own::Decision(decision) => {
+            let action = decision.cancel.map_or("complete", |_| "cancel");
+            format!("{action} the long write in entry {}", decision.question.entry)
+        }
     })
 }
 

@@ -9,6 +9,7 @@
 //! - The log records the version in effect and the [`Shape`](super::encoding::Shape) of its commands, once every
 //!   member runs the same [`Program`]. All members skip a command that does not fit them, and its caller is told.
 //! - A migration that can fail takes effect only after a trial run has passed on the members.
+//! - A write that exceeds the embedded store's limit is canceled on all members, or on none.
 //! - A command that a member cannot read whole stops that member.
 //! - Time comes from the stamps of commands, and from the leader when a timer is due. Only [`Notices::rewind`] takes it
 //!   back.
@@ -18,8 +19,8 @@
 //!   first version is recorded, and comparisons begin, only when the last of them is gone. None can join after that.
 //!
 //! Reading order: `stamp` and `entries` (the log), `engine` (their effect), `context`, `timers` and `changes` (the
-//! user's side), `comparison`, `state_digest` and `doubts`, `trials`, `turns`, `record` (snapshots), `notices` (for
-//! other threads).
+//! user's side), `comparison`, `state_digest` and `doubts`, `trials`, `long_writes`, `turns`, `record` (snapshots),
+//! `notices` (for other threads).
 //!
 //! Left out: reading clocks, and sending a [`Program`] to the other members. The results arrive in a [`Tick`].
 //!
@@ -32,6 +33,7 @@ mod context;
 mod doubts;
 mod engine;
 mod entries;
+mod long_writes;
 mod notices;
 mod record;
 mod stamp;

@@ -24,6 +24,7 @@ pub struct Notices {
     /// True if `upgrade.hold` holds anything back, so that proposals usually need no lock.
     is_holding: AtomicBool,
     awaits_schema: AtomicBool,
+    awaits_decision: AtomicBool,
     // No user's code runs under these locks, so a panic leaves nothing half done.
     upgrade: Mutex<Upgrade>,
     changes: Mutex<ChangeLog>,
@@ -76,6 +77,7 @@ pub(super) enum Trouble {
     Outputs,
     Migration,
     CorruptStore,
+    LongWrite,
     /// Some or all of the state is not compared. A correct machine can have this trouble and the following one.
     NotCompared,
     SlowTrial,
@@ -88,6 +90,7 @@ impl Notices {
             log_time: AtomicU64::new(0),
             is_holding: AtomicBool::new(false),
             awaits_schema: AtomicBool::new(false),
+            awaits_decision: AtomicBool::new(false),
             upgrade: Mutex::default(),
             changes: Mutex::default(),
             troubles: Mutex::default(),
@@ -141,6 +144,11 @@ impl Notices {
         if version != 0 {
             self.awaits_schema.store(false, Ordering::Relaxed);
         }
+    }
+
+    /// Holds new commands back while the members decide about a long write.
+    pub(super) fn set_awaits_decision(&self, is_waiting: bool) {
+        self.awaits_decision.store(is_waiting, Ordering::Relaxed);
     }
 
     pub(super) fn set_hold(&self, hold: Hold) {
@@ -207,6 +215,13 @@ impl Notices {
     }
 
     fn check_hold<M: Machine>(&self, command: &[u8]) -> Result<(), TooNew> {
+        if self.awaits_decision.load(Ordering::Relaxed) && M::inner_command(command).is_some() {
+            return Err(TooNew {
+                reason: "the cluster is waiting for a long write to finish or be canceled; retry later"
+                    .to_owned(),
+                may_pass_soon: true,
+            });
+        }
         // The first command of a new cluster would run the first migration without a trial.
         if !self.is_holding.load(Ordering::Relaxed) && !self.awaits_schema() {
             return Ok(());

@@ -14,6 +14,7 @@ use prost::Message as _;
 
 use super::changes::Change;
 use super::comparison::Memory;
+use super::long_writes;
 use super::trials::History;
 use crate::application::encoding::fields::Field;
 use crate::contract::SnapshotError;
@@ -54,6 +55,9 @@ pub(super) struct Record {
     /// The trials of a version that is not in effect yet.
     #[prost(message, optional, tag = "11")]
     pub(super) trials: Option<History>,
+    /// Present if long writes can be canceled.
+    #[prost(message, optional, tag = "12")]
+    pub(super) long_writes: Option<long_writes::Memory>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

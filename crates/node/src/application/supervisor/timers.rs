@@ -6,9 +6,14 @@ use bytes::Bytes;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timers {
-    by_name: BTreeMap<String, (u64, Bytes)>,
+    by_name: BTreeMap<String, Timer>,
     by_time: BTreeSet<(u64, String)>,
+    /// The name and the previous value of each timer that the current attempt has changed, in order.
+    undo_log: Option<Vec<(String, Option<Timer>)>>,
 }
+
+/// The due time and the command.
+type Timer = (u64, Bytes);
 
 impl Timers {
     pub(super) fn set(&mut self, name: String, due: u64, command: Bytes) {
@@ -18,9 +23,30 @@ impl Timers {
     }
 
     pub(super) fn remove(&mut self, name: &str) -> Option<Bytes> {
+        if let Some(log) = &mut self.undo_log {
+            log.push((name.to_owned(), self.by_name.get(name).cloned()));
+        }
         let (name, (due, command)) = self.by_name.remove_entry(name)?;
         self.by_time.remove(&(due, name));
         Some(command)
+    }
+
+    /// Records the following changes, until they are kept or undone.
+    pub(super) fn begin_attempt(&mut self) {
+        self.undo_log = Some(Vec::new());
+    }
+
+    pub(super) fn keep_attempt(&mut self) {
+        self.undo_log = None;
+    }
+
+    pub(super) fn undo_attempt(&mut self) {
+        for (name, previous) in self.undo_log.take().into_iter().flatten().rev() {
+            match previous {
+                Some((due, command)) => self.set(name, due, command),
+                None => drop(self.remove(&name)),
+            }
+        }
     }
 
     pub(super) fn next_due(&self) -> Option<u64> {

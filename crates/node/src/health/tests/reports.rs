@@ -33,6 +33,7 @@ fn example() -> Report {
             commands: 77,
             state: 78,
             can_rewind: false,
+            can_cancel: false,
         }),
         ..Report::default()
     }

@@ -13,6 +13,7 @@ use crate::application::encoding;
 use crate::application::supervisor::context::{Effects, MigrationMode};
 use crate::application::supervisor::entries::Upgrade;
 use crate::clock::micros;
+use crate::contract::WorkLimit;
 
 /// The result of running the migrations of an upgrade and undoing them.
 pub(super) enum DryRun {
@@ -130,6 +131,8 @@ impl<A: Application> Supervisor<A> {
     /// Runs the migrations up to version `last`, and describes the first one that returns an error or panics.
     fn first_failure(&mut self, last: u32) -> io::Result<Option<String>> {
         self.application.begin_dry_run();
+        // One member's failure ends a trial, so this needs no decision.
+        self.attempt.limit = WorkLimit::Full;
         let mut failure = Ok(None);
         while matches!(failure, Ok(None)) && self.effects.version < last {
             self.effects.version += 1;
@@ -141,6 +144,10 @@ impl<A: Application> Supervisor<A> {
                     Err(payload) => Some(describe_panic(&*payload)),
                 })
             });
+        }
+        self.attempt.limit = WorkLimit::None;
+        if self.stopped_at.take().is_some() {
+            failure = Ok(Some(TOO_LONG.to_owned()));
         }
         self.application.end_dry_run();
         // A full disk also makes the migration return an error, which must not be blamed on the migration.
@@ -168,5 +175,7 @@ fn describe_panic(payload: &(dyn Any + Send)) -> String {
     format!("panicked: {}", message.unwrap_or("no message"))
 }
 
+const TOO_LONG: &str = "a write exceeded the embedded store's limit or its disk space; if it does end, raise the \
+    limit (such as `Sqlite::max_write_steps`) or enlarge the disk";
 const NO_ROLLBACK: &str =
     "`try_migrate` requires an embedded store that implements `Store::rollback`, such as quorate-sqlite";

@@ -31,6 +31,9 @@ pub(super) enum EntryError {
          the migration succeeds"
     )]
     Migration { version: u32, cause: io::Error },
+    /// Unlike the others, this does not stop the member.
+    #[error("the entry was undone until the members have decided about its long write")]
+    Undecided,
     /// The application's `apply` failed.
     #[error(transparent)]
     Application(io::Error),

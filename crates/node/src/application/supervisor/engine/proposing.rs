@@ -42,10 +42,21 @@ impl<A: Application> Supervisor<A> {
                 };
                 self.trials.on_run(tick, error).into_entry()
             }
-            None if are_all_ready && !self.has_program_in_effect() => return self.start_upgrade(tick),
+            None if are_all_ready && self.needs_upgrade(tick) => return self.start_upgrade(tick),
             None => return Ok(None),
         };
         Ok(Some(entry))
+    }
+
+    /// An upgrade to the program that is already in effect only enables the store's work limit.
+    fn needs_upgrade(&mut self, tick: &Tick<'_>) -> bool {
+        !self.has_program_in_effect() || (!self.long_writes.is_enabled() && self.may_limit_work(tick))
+    }
+
+    /// An upgrade waits for all members, unless the cluster is new. So no other member runs an older release.
+    fn may_limit_work(&mut self, tick: &Tick<'_>) -> bool {
+        let store = self.application.embedded_store();
+        store.is_some_and(|store| store.limits_work()) && tick.programs.values().all(|it| it.can_cancel)
     }
 
     /// Queries wait for the tables of a new store, so its first version does not wait for members that are down.
@@ -61,6 +72,7 @@ impl<A: Application> Supervisor<A> {
         let differs = |it: &Program| {
             Program {
                 can_rewind: true,
+                can_cancel: true,
                 ..*it
             } != program
         };
@@ -126,7 +138,8 @@ impl<A: Application> Supervisor<A> {
             return Ok(route);
         }
         // Calling `try_migrate` is the only way to find out whether the application implements it.
-        let route = match self.dry_run(&self.own_upgrade(tick))? {
+        let upgrade = self.own_upgrade(tick);
+        let route = match self.dry_run(&upgrade)? {
             DryRun::NothingToMigrate if A::VERSION > 1 => Route::IfStillNew,
             DryRun::NothingToMigrate | DryRun::Infallible => Route::Direct,
             DryRun::Passed | DryRun::Failed(_) => Route::AfterTrial,
@@ -135,13 +148,14 @@ impl<A: Application> Supervisor<A> {
         Ok(route)
     }
 
-    fn own_upgrade(&self, tick: &Tick<'_>) -> Upgrade {
+    fn own_upgrade(&mut self, tick: &Tick<'_>) -> Upgrade {
         Upgrade {
             version: A::VERSION,
             commands: self.commands.encode(),
             state: self.state.encode(),
             time: self.effects.time.max(micros(tick.time_of_day)),
             trial: None,
+            limits_work: self.may_limit_work(tick),
         }
     }
 }

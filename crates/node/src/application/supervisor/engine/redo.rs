@@ -11,11 +11,12 @@
 
 use std::io;
 use std::ops::Range;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use super::{Application, Supervisor};
 use crate::application::encoding;
 use crate::application::supervisor::context::{CallInputs, Effects};
+use crate::application::supervisor::entries::WritePosition;
 use crate::contract::{CommandEnd, CommandStart, Store};
 
 /// The calls of the application in the store's open transaction.
@@ -50,6 +51,7 @@ struct Call {
     inputs: CallInputs,
     /// Set if this call caused a rollback, which redo must not cause again.
     write_limit: Option<u64>,
+    canceled_write: Option<u64>,
 }
 
 /// A position in the journal, which is valid until the store's next commit.
@@ -68,11 +70,31 @@ impl<A: Application> Supervisor<A> {
             return code(&mut self.application, &mut self.effects);
         }
         let is_journaled = self.undo_point()?.is_some();
-        let start = self.effects.begin_recording();
+        let call = self.effects.calls;
+        let mut canceled = self.attempt.canceled.iter().filter(|it| it.call == call);
+        let start = CommandStart {
+            work_limit: self.attempt.limit,
+            canceled_write: canceled.next_back().map(|it| it.write),
+            ..self.effects.begin_recording()
+        };
         self.store().begin_command(start);
-        let result = code(&mut self.application, &mut self.effects);
+        // Unwind safe: the panic goes on unless the caller undoes the call.
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            code(&mut self.application, &mut self.effects)
+        }));
         let end = self.store().end_command();
         let inputs = self.effects.end_recording();
+        if let CommandEnd::RolledBack { earlier_writes } = end
+            && self.store().has_exceeded_limit()
+        {
+            // The application's reaction does not count, because members are interrupted at different points.
+            self.stopped_at = Some(WritePosition {
+                call,
+                write: earlier_writes,
+            });
+            return Err(io::Error::other("a write exceeded the embedded store's limit"));
+        }
+        let result = result.unwrap_or_else(|payload| resume_unwind(payload));
         if !is_journaled {
             if end != CommandEnd::Completed {
                 // Acknowledged writes are gone, and only a restart can apply them again.
@@ -99,6 +121,7 @@ impl<A: Application> Supervisor<A> {
             command,
             inputs,
             write_limit,
+            canceled_write: start.canceled_write,
         }));
         if write_limit.is_some() {
             // Redo cuts this call short, so it cannot reproduce the call's effect on the in-memory state.
@@ -128,9 +151,22 @@ impl<A: Application> Supervisor<A> {
 
     /// Returns the store to its contents at `point`. The in-memory state is not changed.
     pub(super) fn undo_store_to(&mut self, point: UndoPoint) -> io::Result<()> {
+        if let Some(real_state) = self.redo_to(point)? {
+            self.application.replace_state(real_state);
+        }
+        Ok(())
+    }
+
+    /// Returns both the store and the in-memory state to their contents at `point`.
+    pub(super) fn undo_all_to(&mut self, point: UndoPoint) -> io::Result<()> {
+        self.redo_to(point).map(drop)
+    }
+
+    /// Executes the journal again up to `point`, and returns the in-memory state that this has replaced.
+    fn redo_to(&mut self, point: UndoPoint) -> io::Result<Option<A::State>> {
         if self.store().check().is_err() {
             // The applier checks the store after this entry, and stops the member before it responds.
-            return Ok(());
+            return Ok(None);
         }
         let mut steps = std::mem::take(&mut self.journal.steps);
         steps.truncate(point.0);
@@ -147,10 +183,9 @@ impl<A: Application> Supervisor<A> {
                 Step::Call(call) => self.redo(call)?,
             }
         }
-        let real_state = real_state.expect("a journal starts with a state");
-        self.application.replace_state(real_state);
+        assert!(real_state.is_some(), "a journal starts with a state");
         self.journal.steps = steps;
-        Ok(())
+        Ok(real_state)
     }
 
     fn redo(&mut self, call: &Call) -> io::Result<()> {
@@ -165,6 +200,7 @@ impl<A: Application> Supervisor<A> {
         let mut effects = Effects::for_redo(&call.inputs, self.program());
         let start = CommandStart {
             write_limit: call.write_limit,
+            canceled_write: call.canceled_write,
             ..effects.command_start()
         };
         self.store().begin_command(start);

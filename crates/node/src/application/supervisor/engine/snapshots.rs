@@ -158,6 +158,7 @@ impl<A: Application> Supervisor<A> {
             changes: changes.kept.iter().cloned().collect(),
             comparison: self.comparison.memory.clone(),
             trials: self.trials.history(),
+            long_writes: self.long_writes.memory(),
             fields,
         }
     }
@@ -182,6 +183,7 @@ impl<A: Application> Supervisor<A> {
         *self.effects.notices.changes() = ChangeLog::new(record.forgotten_changes, record.changes);
         self.comparison = Comparison::new(record.comparison);
         self.trials.reset(record.trials);
+        self.long_writes.reset(record.long_writes);
         self.route = None;
         self.effects.outputs = None;
         Ok(())

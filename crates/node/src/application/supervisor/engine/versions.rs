@@ -56,6 +56,7 @@ impl<A: Application> Supervisor<A> {
         }
         self.migrate_to(upgrade.version)?;
         self.record(upgrade.commands, upgrade.state)?;
+        self.long_writes.set_enabled(upgrade.limits_work);
         self.comparison.note_change();
         self.comparison.doubts.on_upgrade();
         Ok(if before != 0 && before < upgrade.version {
@@ -102,6 +103,7 @@ impl<A: Application> Supervisor<A> {
             version: self.effects.version,
             commands: hash_bytes(&encoded),
             can_rewind: true,
+            can_cancel: true,
         };
         self.recorded = Some(Recorded {
             program,
