@@ -1,6 +1,6 @@
-//! Writes the replicated database to an ordinary SQLite file.
+//! Extracts the database from a backup, to check it or to write it to an ordinary SQLite file.
 //!
-//! The file is built in a temporary directory beside its destination, and is renamed once it is complete and checked.
+//! An exported file is built in a temporary directory beside its destination, and is renamed once it is complete and checked.
 //! An existing file is never replaced, because another program may have it open.
 
 use std::fs::{self, File, Permissions};
@@ -10,6 +10,7 @@ use std::path::Path;
 
 use quorate::backup::{Backup, BackupError, with_image};
 use quorate::{Machine, Replica};
+use rusqlite::Connection;
 use tempfile::{TempDir, TempPath};
 
 use crate::connector::Connector;
@@ -53,22 +54,29 @@ pub async fn export<M: Machine>(
 pub fn export_backup(backup: impl AsRef<Path>, database: impl AsRef<Path>) -> Result<(), BackupError> {
     let (backup, database) = (backup.as_ref(), database.as_ref());
     let unwritable = |error| failed(database, error);
-    let invalid = |problem: String| BackupError::Invalid {
-        path: backup.to_owned(),
-        problem,
-    };
     let scratch = scratch_for(database).map_err(unwritable)?;
     let files = Files::new(scratch.path()).map_err(unwritable)?;
-    with_image(backup, |image| {
-        let image = image.ok_or_else(|| invalid(NO_IMAGE.to_owned()))?;
-        extract(image, &files).map_err(|error| match Failure::new(error) {
-            failure if failure.is_corruption() => {
-                invalid(format!("the database is corrupt: {failure}; use another backup"))
-            }
-            failure => unwritable(failure.in_database(&files.incoming())),
-        })
+    extract(backup, &files, database, |mut db| {
+        // This also leaves WAL mode, so the file can be read on a read-only disk.
+        integrity::admit_copy(&mut db)?;
+        Ok(db.execute_batch(&format!("DROP TABLE IF EXISTS {}", mark::TABLE))?)
     })?;
     publish(&files.incoming(), database).map_err(unwritable)
+}
+
+/// Verifies the checksums of a backup file, and checks the tables and indexes of the database in it. This function
+/// blocks, and needs space for a temporary copy of the database in the directory `scratch`.
+///
+/// The indexes of a table that needs one of your own collations or functions are skipped with a warning.
+///
+/// # Errors
+/// Fails if the backup is corrupt or contains no SQLite database, or if the copy cannot be written.
+pub fn verify_backup(backup: impl AsRef<Path>, scratch: impl AsRef<Path>) -> Result<(), BackupError> {
+    let scratch = scratch.as_ref();
+    let unwritable = |error| failed(scratch, error);
+    let directory = TempDir::with_prefix_in("unfinished-verification-", scratch).map_err(unwritable)?;
+    let files = Files::new(directory.path()).map_err(unwritable)?;
+    extract(backup.as_ref(), &files, scratch, |db| integrity::check(&db))
 }
 
 /// Creates the temporary directory for `database`, unless that path is taken.
@@ -81,8 +89,30 @@ fn scratch_for(database: &Path) -> io::Result<TempDir> {
     TempDir::with_prefix_in("unfinished-export-", directory_of(database))
 }
 
-/// Writes an image to the incoming file, without the mark.
-fn extract(image: &mut dyn Read, files: &Files) -> Result<(), StorageError> {
+/// Writes the database in `backup` to the incoming file, and calls `examine`. Errors of that file name `destination`.
+fn extract(
+    backup: &Path,
+    files: &Files,
+    destination: &Path,
+    examine: impl FnOnce(Connection) -> Result<(), StorageError>,
+) -> Result<(), BackupError> {
+    let invalid = |problem: String| BackupError::Invalid {
+        path: backup.to_owned(),
+        problem,
+    };
+    with_image(backup, |image| {
+        let image = image.ok_or_else(|| invalid(NO_IMAGE.to_owned()))?;
+        let examined = open_copy(image, files).and_then(examine);
+        examined.map_err(|error| match Failure::new(error) {
+            failure if failure.is_corruption() => {
+                invalid(format!("the database is corrupt: {failure}; use another backup"))
+            }
+            failure => failed(destination, failure.in_database(&files.incoming())),
+        })
+    })
+}
+
+fn open_copy(image: &mut dyn Read, files: &Files) -> Result<Connection, StorageError> {
     let length = image::read_length(image)?;
     let available = files.max_replacement_bytes()?;
     if length > available {
@@ -90,11 +120,7 @@ fn extract(image: &mut dyn Read, files: &Files) -> Result<(), StorageError> {
         return Err(io::Error::new(io::ErrorKind::StorageFull, problem).into());
     }
     image::write(image, length, &files.incoming())?;
-
-    let mut db = Connector::new(files, &[]).read_write(&files.incoming())?;
-    // This also leaves WAL mode, so the file can be read on a read-only disk.
-    integrity::admit_copy(&mut db)?;
-    Ok(db.execute_batch(&format!("DROP TABLE IF EXISTS {}", mark::TABLE))?)
+    Connector::new(files, &[]).read_write(&files.incoming())
 }
 
 fn publish(finished: &Path, database: &Path) -> io::Result<()> {

@@ -73,6 +73,6 @@ mod vacuum;
 mod writer;
 
 pub use error::SqlError;
-pub use export::{export, export_backup};
+pub use export::{export, export_backup, verify_backup};
 pub use rusqlite;
 pub use sqlite::Sqlite;

@@ -1,13 +1,14 @@
-//! An export is an ordinary SQLite file, and never replaces another file.
+//! An export is an ordinary SQLite file, and never replaces another file. A verification covers the indexes.
 
 use std::fs;
 
-use quorate_sqlite::{export, export_backup};
+use quorate_sqlite::{Sqlite, export, export_backup, verify_backup};
 use rusqlite::{Connection, OpenFlags};
 use tokio::runtime::Runtime;
 
 use super::app::{ADD_NOTE, EXTERNAL_INDEX, New, Old, SET_METADATA};
 use super::harness::{Cluster, assert_contains};
+use super::managed::ManagedCluster;
 use crate::differential::dump;
 
 #[test]
@@ -63,4 +64,27 @@ fn failed_export_changes_nothing() {
     }
     assert_eq!(fs::read_dir(&directory).unwrap().count(), 2);
     assert_eq!(fs::read(directory.join("taken.db")).unwrap(), b"mine");
+}
+
+#[test]
+fn verification_finds_a_wrong_index_despite_valid_checksums() {
+    // The member's own check uses this collation too, so it passes an index that is in the wrong order.
+    let reversed = || Sqlite::default().on_connect(|db| db.create_collation("NOCASE", |a, b| b.cmp(a)));
+    let cluster = ManagedCluster::start(1, reversed);
+    let (backup, scratch) = (cluster.path("backup"), cluster.path("scratch"));
+    fs::create_dir(&scratch).unwrap();
+    let back_up = || {
+        cluster
+            .block_on(cluster.node(1).unwrap().backup(&backup))
+            .unwrap()
+    };
+    cluster.write(1, "INSERT INTO notes (title) VALUES ('a'), ('b'), ('c')");
+    back_up();
+    verify_backup(&backup, &scratch).unwrap();
+
+    cluster.write(1, "CREATE INDEX by_title ON notes (title COLLATE NOCASE)");
+    back_up();
+    quorate::backup::verify(&backup).unwrap();
+    assert_contains(verify_backup(&backup, &scratch).unwrap_err(), "index by_title");
+    assert_eq!(fs::read_dir(&scratch).unwrap().count(), 0);
 }
