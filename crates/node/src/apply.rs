@@ -324,8 +324,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         Ok(applier)
     }
 
-    /// Like [`Self::process_in_cluster`], but decides about a long write at once, without reading ahead. This is correct
-    /// only if all members have the same embedded store and settings, as they do in a simulation.
+    /// Like [`Self::process_in_cluster`], but decides alone about a long write if the entries given so far contain no
+    /// decision. Members may use it only if they all have the same embedded store and settings, as in a simulation.
     ///
     /// # Errors
     /// See [`Self::process_in_cluster`].
@@ -457,11 +457,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             Payload::Command(_) if self.kind == MemberKind::Witness => {}
             Payload::Command(command) if self.is_skipped(id, &command) => {
                 proposers.next_for(id).into_iter().for_each(P::lose);
-                if let Some(supervisor) = self.supervisor() {
-                    supervisor.warn(format!("skipped the command in entry {id}, as configured"));
-                }
-                // After this snapshot, a restart does not reach the command again.
-                self.is_owed = true;
+                self.skip(id);
             }
             Payload::Command(command) => {
                 let misses = self.misses();
@@ -481,15 +477,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                     (Outcome::Refused(_), None) => {}
                     (Outcome::Own(effect), proposer) => {
                         proposer.into_iter().for_each(P::lose);
-                        match effect {
-                            // After this snapshot no restart needs the rules of the earlier version.
-                            Effect::Upgraded => self.is_owed = true,
-                            Effect::HashRows => self.begin_hashing(id),
-                            Effect::Agrees(check) => self.on_agreement(check),
-                            Effect::Differs(difference) if self.on_difference(id, &difference)? => {
-                                return Ok(None);
-                            }
-                            Effect::Differs(_) | Effect::None => {}
+                        if self.on_effect(id, effect)? {
+                            return Ok(None);
                         }
                     }
                 }
@@ -503,6 +492,19 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             self.finish_entry()?;
         }
         Ok(answer)
+    }
+
+    /// Acts on the supervisor's own entry `id`. Returns true if a snapshot has replaced the state.
+    fn on_effect(&mut self, id: EntryId, effect: Effect) -> Result<bool, ApplyFailure> {
+        match effect {
+            // After this snapshot no restart needs the rules of the earlier version.
+            Effect::Upgraded => self.is_owed = true,
+            Effect::HashRows => self.begin_hashing(id),
+            Effect::Agrees(check) => self.on_agreement(check),
+            Effect::Differs(difference) => return self.on_difference(id, &difference),
+            Effect::None => {}
+        }
+        Ok(false)
     }
 
     /// Reverses the bookkeeping of [`Self::apply`] for a command that was undone.

@@ -1,11 +1,34 @@
 //! Measures the work of a command against its [`WorkLimit`].
 //!
 //! The result depends on the member's cache, disk and SQLite version. That is safe, because the node only uses it to
-//! propose a decision to the other members. A full limit is always at least [`MARGIN`] times the preliminary one, or
-//! four times for the bytes written, so that no member can finish within the preliminary limit what another member
-//! cannot finish within the full one.
+//! propose a decision to the other members.
+//!
+//! # Invariants
+//!
+//! - The full limit is at least [`MARGIN`] times the preliminary one, or four times for the bytes written. No member
+//!   can therefore finish within the preliminary limit what another member cannot finish within the full one.
+//! - The preliminary limit depends on no setting, and must not change between releases. A write within it leaves no
+//!   decision in the log, so a replay with another limit could reach another result.
 
 use quorate::store::WorkLimit;
+
+/// The limits of a store, in steps.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StepLimits {
+    /// Only tests change this.
+    pub(crate) preliminary: u64,
+    /// See [`Sqlite::max_write_steps`](crate::Sqlite::max_write_steps).
+    pub(crate) full: u64,
+}
+
+impl Default for StepLimits {
+    fn default() -> Self {
+        Self {
+            preliminary: 25_000_000,
+            full: 5_000_000_000,
+        }
+    }
+}
 
 /// The work that a command has done so far.
 #[derive(Clone, Copy, Debug, Default)]
@@ -18,11 +41,11 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    /// Begins a command. `max_steps` is the application's setting for the full limit.
-    pub(crate) fn new(limit: WorkLimit, max_steps: u64) -> Self {
+    /// Begins a command.
+    pub(crate) fn new(limit: WorkLimit, steps: StepLimits) -> Self {
         let max_steps = match limit {
-            WorkLimit::Preliminary => (max_steps / MARGIN).min(MAX_PRELIMINARY_STEPS),
-            WorkLimit::None | WorkLimit::Full => max_steps,
+            WorkLimit::Preliminary => steps.preliminary,
+            WorkLimit::None | WorkLimit::Full => steps.full.max(steps.preliminary.saturating_mul(MARGIN)),
         };
         Self {
             limit,
@@ -56,8 +79,6 @@ impl Meter {
     }
 }
 
-/// The default of [`Sqlite::max_write_steps`](crate::Sqlite::max_write_steps).
-pub(crate) const DEFAULT_MAX_STEPS: u64 = 5_000_000_000;
 /// The number of steps between two calls of SQLite's progress handler.
 pub(crate) const PROGRESS_STEPS: u16 = 1000;
 /// The charge for each statement. The progress handler misses those that are short and not cached.
@@ -66,8 +87,6 @@ pub(crate) const STATEMENT_STEPS: u64 = 100;
 pub(crate) const SPACE_CHECK_BYTES: u64 = 8 << 20;
 
 const MARGIN: u64 = 16;
-/// About a second. It does not grow with the setting, which can differ between members while they are restarted.
-const MAX_PRELIMINARY_STEPS: u64 = 100_000_000;
 const MAX_PRELIMINARY_BYTES: u64 = 64 << 20;
 /// Writing this much takes about as long as a step.
 const BYTES_PER_STEP: u64 = 16;
@@ -77,11 +96,23 @@ mod tests {
     use super::*;
 
     fn bytes_until_exceeded(limit: WorkLimit, is_short_of_space: bool) -> u64 {
-        let mut meter = Meter::new(limit, DEFAULT_MAX_STEPS);
+        let mut meter = Meter::new(limit, StepLimits::default());
         while !meter.is_exceeded() {
             meter.add_bytes(1 << 20, || is_short_of_space);
         }
         meter.written_bytes
+    }
+
+    #[test]
+    fn setting_neither_moves_the_preliminary_limit_nor_removes_the_margin() {
+        for full in [0, 1_000_000, u64::MAX] {
+            let steps = StepLimits {
+                full,
+                ..StepLimits::default()
+            };
+            assert_eq!(Meter::new(WorkLimit::Preliminary, steps).max_steps, 25_000_000);
+            assert!(Meter::new(WorkLimit::Full, steps).max_steps >= 400_000_000);
+        }
     }
 
     #[test]

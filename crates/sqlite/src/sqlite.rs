@@ -11,6 +11,7 @@ use rusqlite::Connection;
 use crate::connector::OnConnect;
 use crate::database::{Database, Environment};
 use crate::error::not_open;
+use crate::meter::StepLimits;
 use crate::row_snapshot::RowLoader;
 use crate::writer::Access;
 
@@ -26,7 +27,7 @@ use crate::writer::Access;
 pub struct Sqlite {
     on_connect: Vec<OnConnect>,
     max_wal_bytes: Option<u64>,
-    max_write_steps: Option<u64>,
+    step_limits: StepLimits,
     import: Option<PathBuf>,
     /// `None` until the node opens the store.
     environment: Option<Environment>,
@@ -63,13 +64,23 @@ impl Sqlite {
     }
 
     /// Limits the work of one command or migration, in steps of SQLite's virtual machine. Each 16 bytes written count as
-    /// a step too. The default is 5 billion, which takes about a minute.
+    /// a step too. The default is 5 billion, which takes about a minute. The minimum is 400 million, and a
+    /// lower value counts as that.
     ///
     /// A write that no member can finish within its limit fails with `SQLITE_INTERRUPT` on all members. You can change
     /// the setting with a rolling restart.
     #[must_use]
     pub fn max_write_steps(mut self, steps: u64) -> Self {
-        self.max_write_steps = Some(steps);
+        self.step_limits.full = steps;
+        self
+    }
+
+    /// Lets this crate's tests reach the limits quickly. Changing the value of an existing cluster can make its members
+    /// diverge.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn preliminary_steps(mut self, steps: u64) -> Self {
+        self.step_limits.preliminary = steps;
         self
     }
 

@@ -65,6 +65,15 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         self.skipped = commands.to_vec();
     }
 
+    pub(super) fn skip(&mut self, entry: EntryId) {
+        if let Some(supervisor) = self.machine.supervisor() {
+            supervisor.on_skipped(entry.index);
+            supervisor.warn(format!("skipped the command in entry {entry}, as configured"));
+        }
+        // After this snapshot, a restart does not reach the command again.
+        self.is_owed = true;
+    }
+
     pub(super) fn is_skipped(&self, entry: EntryId, command: &[u8]) -> bool {
         !self.skipped.is_empty()
             && CommandId::of::<M>(entry, command)

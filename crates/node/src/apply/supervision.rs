@@ -50,7 +50,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         }
         let members = self.members_with_state();
         match self.machine.supervisor() {
-            Some(supervisor) if members.contains(&tick.node) => {
+            // A joining member may need a decision about an entry that precedes its addition.
+            Some(supervisor) if members.contains(&tick.node) || supervisor.awaits_decision() => {
                 if self.remedies.reconciliation.is_some() {
                     supervisor.await_agreement();
                 }

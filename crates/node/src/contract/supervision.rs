@@ -62,6 +62,9 @@ pub trait Supervise {
     /// last entry that has been examined.
     fn begin_probe(&mut self, read: Index, committed: Index) -> bool;
 
+    /// Reports that the command in this entry was skipped on an operator's request.
+    fn on_skipped(&mut self, entry: Index);
+
     /// Takes the result of the probe as the decision.
     fn decide_alone(&mut self);
 

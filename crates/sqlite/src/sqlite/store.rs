@@ -14,7 +14,6 @@ use crate::error::{StorageError, not_open};
 use crate::failure::Failure;
 use crate::files::Files;
 use crate::import::{self, ImportError};
-use crate::meter::DEFAULT_MAX_STEPS;
 use crate::readers::{Admission, Readers};
 use crate::row_snapshot::RowLoader;
 use crate::{contents, image, integrity, mark, vacuum};
@@ -86,9 +85,7 @@ impl Store for Sqlite {
 
     fn begin_command(&mut self, start: CommandStart) {
         if let Some(database) = &self.database {
-            database
-                .writer
-                .begin_command(start, self.max_write_steps.unwrap_or(DEFAULT_MAX_STEPS));
+            database.writer.begin_command(start, self.step_limits);
         }
     }
 

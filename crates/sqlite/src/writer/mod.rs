@@ -24,7 +24,7 @@ use rusqlite::{Connection, ffi};
 use self::savepoint::Savepoint;
 use crate::error::{Rejection, StorageError, sqlite_error};
 use crate::failure::Failure;
-use crate::meter::Meter;
+use crate::meter::{Meter, StepLimits};
 use crate::scope::{ForeignKeys, Scope};
 use crate::{mark, native, schema};
 
@@ -132,11 +132,11 @@ impl Writer {
         self.begin()
     }
 
-    pub(crate) fn begin_command(&self, start: CommandStart, max_steps: u64) {
+    pub(crate) fn begin_command(&self, start: CommandStart, steps: StepLimits) {
         self.command.set(Some(Command {
             start,
             random_state: start.seed,
-            meter: Meter::new(start.work_limit, max_steps),
+            meter: Meter::new(start.work_limit, steps),
             completed: 0,
             is_rolled_back: false,
         }));

@@ -8,7 +8,7 @@ use quorate_sqlite::Sqlite;
 use quorate_wal::copy_folder;
 use serde::{Deserialize, Serialize};
 
-use super::app::{Adapter, New, Query, Rows, SCHEMA};
+use super::app::{Adapter, Query, Rows, SCHEMA};
 use super::harness::{Cluster, IDS, assert_contains};
 
 /// Version 2 has a migration that takes several million steps.
@@ -21,7 +21,9 @@ struct Limited<const MAX_STEPS: u64, const VERSION: u32 = 1> {
 impl<const MAX_STEPS: u64, const VERSION: u32> Default for Limited<MAX_STEPS, VERSION> {
     fn default() -> Self {
         Self {
-            db: Sqlite::default().max_write_steps(MAX_STEPS),
+            db: Sqlite::default()
+                .preliminary_steps(50_000)
+                .max_write_steps(MAX_STEPS),
         }
     }
 }
@@ -57,7 +59,7 @@ impl<const MAX_STEPS: u64, const VERSION: u32> StateMachine for Limited<MAX_STEP
 }
 
 type Usual = Limited<1_000_000>;
-type Raised = Limited<16_000_000>;
+type Raised = Limited<1_000_000_000>;
 
 #[test]
 fn endless_delete_fails_and_the_cluster_continues() {
@@ -119,7 +121,7 @@ fn raised_limit_admits_the_write_but_does_not_change_the_past() {
     let backup = cluster.path("backup");
     let setup = cluster.config(3).data_dir(earlier).machine(Raised::default());
     setup.backup_with(Entries::All, &backup).unwrap();
-    assert_eq!(Cluster::restored::<New>(&backup).contents(), expected);
+    assert_eq!(Cluster::restored::<Raised>(&backup).contents(), expected);
 }
 
 #[test]
@@ -131,7 +133,7 @@ fn migration_above_the_limit_fails_its_trial_until_the_limit_is_raised() {
     assert_contains(wait(node.wait_for_version(2)).unwrap_err(), "max_write_steps");
     assert_eq!(cluster.select(1, "SELECT count(*) FROM notes"), "0");
 
-    let [.., node] = cluster.start_all::<Limited<16_000_000, 2>>();
+    let [.., node] = cluster.start_all::<Limited<1_000_000_000, 2>>();
     wait(node.wait_for_version(2)).unwrap();
     assert_eq!(cluster.select(1, "SELECT count(*) FROM notes"), "1");
 }

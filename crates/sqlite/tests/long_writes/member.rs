@@ -37,6 +37,8 @@ pub(super) enum Command {
     Writes(Vec<Work>),
     /// Sets a timer that is due at the next entry.
     Later(Vec<Work>),
+    /// Panics if the write fails.
+    Expect(Work),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -64,6 +66,10 @@ impl StateMachine for Counter {
         context.publish(format!("{command:?} after {}", self.statements));
         match command {
             Command::Writes(writes) => writes.into_iter().map(|work| self.write(work)).collect(),
+            Command::Expect(work) => {
+                assert_eq!(self.write(work), "ok");
+                Vec::new()
+            }
             Command::Later(writes) => {
                 let name = format!("timer {}", context.index());
                 context.set_timer(name, Duration::ZERO, Command::Writes(writes));
@@ -213,6 +219,14 @@ impl Member {
         entries.into_iter().map(Payload::Command).collect()
     }
 
+    /// Restarts a member that has failed at a command, and makes it skip that command.
+    pub(super) fn restart_and_skip(self, build: Build) -> Self {
+        let command = self.applier.current_command().id().unwrap();
+        let mut member = self.restart(build);
+        member.applier.skip_commands(&[command]);
+        member
+    }
+
     pub(super) fn applied(&self) -> Index {
         self.applier.applied().index
     }
@@ -228,6 +242,7 @@ impl Member {
 
 pub(super) fn open_machine(build: Build, directory: &TempDir) -> Typed<Counter> {
     let mut db = Sqlite::default()
+        .preliminary_steps(5000)
         .max_write_steps(build.max_steps)
         .on_connect(move |db| {
             let flags = FunctionFlags::SQLITE_DETERMINISTIC;

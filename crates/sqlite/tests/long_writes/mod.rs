@@ -90,7 +90,9 @@ fn returning_member_follows_the_decision_despite_a_raised_limit() {
 fn unreachable_member_that_has_completed_a_canceled_write_stops() {
     let mut cluster = Cluster::new(&[USUAL, USUAL, FAST]);
     cluster.down.insert(NodeId(3));
-    assert_ne!(cluster.run(Command::Writes(vec![Work::EngineDependent])), ["ok"]);
+    cluster.propose(Command::Writes(vec![Work::EngineDependent]));
+    // The member follows the decision about this entry before it applies the one that contradicts its state.
+    cluster.run(Command::Writes(vec![Work::Count(LONG)]));
     let log = cluster.log.clone();
     let error = cluster.member(3).receive(&log, usize::MAX).unwrap_err();
     assert!(
@@ -124,12 +126,48 @@ fn member_that_was_rolled_back_to_an_older_release_is_waited_for() {
         cluster.receive(NodeId(1), usize::MAX);
         cluster.tick_and_append(NodeId(1));
     }
+    // It is unreachable during its upgrade.
+    cluster.down.insert(NodeId(2));
+    for _ in 0..50 {
+        cluster.receive(NodeId(1), usize::MAX);
+        cluster.tick_and_append(NodeId(1));
+    }
+    cluster.down.clear();
     assert!(cluster.member(1).applied() < index);
     assert!(cluster.member(1).notices().troubles()[0].contains("Upgrade n2"));
 
     cluster.has_older_release = false;
     cluster.settle();
     assert!(cluster.member(1).notices().troubles().is_empty());
+}
+
+#[test]
+fn command_that_panics_at_its_canceled_write_can_be_skipped() {
+    let mut cluster = Cluster::new(&[USUAL]);
+    cluster.propose(Command::Expect(Work::EndlessStatement));
+    let mut member = cluster.members.remove(&NodeId(1)).unwrap();
+    let has_failed = (0..20).any(|_| {
+        for payload in member.tick(&cluster.log, &BTreeMap::new()) {
+            cluster.append(payload);
+        }
+        member.receive(&cluster.log, usize::MAX).is_err()
+    });
+    assert!(has_failed);
+
+    cluster.members.insert(NodeId(1), member.restart_and_skip(USUAL));
+    assert_eq!(cluster.run(Command::Writes(vec![Work::Count(1)])), ["ok"]);
+}
+
+#[test]
+fn joining_member_gets_a_decision_about_an_entry_that_the_others_needed_none_for() {
+    let mut cluster = Cluster::new(&[FAST]);
+    cluster.run(Command::Writes(vec![Work::EngineDependent]));
+    let before_the_join = Arc::new(Configuration::new([NodeId(1)], []).unwrap());
+    cluster
+        .members
+        .insert(NodeId(2), Member::new(NodeId(2), USUAL, before_the_join));
+    cluster.settle();
+    cluster.assert_agreement("after the join", USUAL);
 }
 
 /// Members that share a log, in which every entry is committed at once.
@@ -263,10 +301,9 @@ impl Cluster {
     }
 }
 
-/// The limits differ by less than the margin that the members rely on while one of them is unreachable.
 fn random_build(random: &mut fastrand::Rng) -> Build {
     Build {
-        max_steps: random.u64(50_000..400_000),
+        max_steps: random.u64(0..400_000),
         ..USUAL
     }
 }
@@ -294,7 +331,7 @@ const USUAL: Build = Build {
     is_fast_engine: false,
 };
 const RAISED: Build = Build {
-    max_steps: 1_000_000,
+    max_steps: u64::MAX,
     ..USUAL
 };
 const FAST: Build = Build {

@@ -439,6 +439,10 @@ impl<A: Application> Supervise for Supervisor<A> {
         self.long_writes.begin_probe(read, committed)
     }
 
+    fn on_skipped(&mut self, entry: Index) {
+        self.long_writes.on_skipped(entry);
+    }
+
     fn decide_alone(&mut self) {
         self.long_writes.decide_alone();
     }

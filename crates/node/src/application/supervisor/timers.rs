@@ -6,14 +6,18 @@ use bytes::Bytes;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timers {
-    by_name: BTreeMap<String, Timer>,
+    by_name: BTreeMap<String, (u64, Bytes)>,
     by_time: BTreeSet<(u64, String)>,
-    /// The name and the previous value of each timer that the current attempt has changed, in order.
-    undo_log: Option<Vec<(String, Option<Timer>)>>,
+    /// The changes of the current attempt, in order.
+    undo_log: Option<Vec<Previous>>,
 }
 
-/// The due time and the command.
-type Timer = (u64, Bytes);
+/// The value of a timer before a change.
+#[derive(Clone, Debug)]
+struct Previous {
+    name: String,
+    timer: Option<(u64, Bytes)>,
+}
 
 impl Timers {
     pub(super) fn set(&mut self, name: String, due: u64, command: Bytes) {
@@ -24,7 +28,10 @@ impl Timers {
 
     pub(super) fn remove(&mut self, name: &str) -> Option<Bytes> {
         if let Some(log) = &mut self.undo_log {
-            log.push((name.to_owned(), self.by_name.get(name).cloned()));
+            log.push(Previous {
+                name: name.to_owned(),
+                timer: self.by_name.get(name).cloned(),
+            });
         }
         let (name, (due, command)) = self.by_name.remove_entry(name)?;
         self.by_time.remove(&(due, name));
@@ -41,8 +48,8 @@ impl Timers {
     }
 
     pub(super) fn undo_attempt(&mut self) {
-        for (name, previous) in self.undo_log.take().into_iter().flatten().rev() {
-            match previous {
+        for Previous { name, timer } in self.undo_log.take().into_iter().flatten().rev() {
+            match timer {
                 Some((due, command)) => self.set(name, due, command),
                 None => drop(self.remove(&name)),
             }

@@ -100,7 +100,9 @@ impl<A: Application> Supervisor<A> {
         }
         // A leader with a later version does not know the shapes of this one.
         let has_later_peers = !self.effects.notices.upgrade().others.is_empty();
-        let may_propose = tick.is_leader || (has_later_peers && !tick.time_of_day.is_zero());
+        // A member that was rolled back to release 0.2.2 has forgotten the work limit, and the leader has not.
+        let needs_no_leader = has_later_peers || self.has_program_in_effect();
+        let may_propose = tick.is_leader || (needs_no_leader && !tick.time_of_day.is_zero());
         if !may_propose || !self.timeout.is_zero() {
             return Ok(None);
         }
@@ -149,11 +151,14 @@ impl<A: Application> Supervisor<A> {
     }
 
     fn own_upgrade(&mut self, tick: &Tick<'_>) -> Upgrade {
+        // Timers that an upgrade fires have no work limit, so the time advances only if a migration needs it.
+        let needs_time = self.effects.version != A::VERSION || !self.may_limit_work(tick);
+        let time_of_day = if needs_time { micros(tick.time_of_day) } else { 0 };
         Upgrade {
             version: A::VERSION,
             commands: self.commands.encode(),
             state: self.state.encode(),
-            time: self.effects.time.max(micros(tick.time_of_day)),
+            time: self.effects.time.max(time_of_day),
             trial: None,
             limits_work: self.may_limit_work(tick),
         }

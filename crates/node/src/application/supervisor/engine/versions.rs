@@ -55,8 +55,8 @@ impl<A: Application> Supervisor<A> {
             self.advance(upgrade.time)?;
         }
         self.migrate_to(upgrade.version)?;
+        self.long_writes.on_upgrade(&upgrade);
         self.record(upgrade.commands, upgrade.state)?;
-        self.long_writes.set_enabled(upgrade.limits_work);
         self.comparison.note_change();
         self.comparison.doubts.on_upgrade();
         Ok(if before != 0 && before < upgrade.version {

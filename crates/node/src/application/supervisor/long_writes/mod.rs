@@ -13,21 +13,24 @@
 //!
 //! # Invariants
 //!
-//! - The first decision in the log counts. Every member that waits for one sees the same.
+//! - The first decision in the log counts. Every member that waits follows the same decision.
 //! - A write is canceled only if it exceeds the full limit, which is many times the preliminary one. An unreachable
 //!   member has therefore not completed it without a decision, unless its engine is that much faster at it. A reachable
-//!   member says so in time even then.
+//!   member that has completed it proposes to complete it before the others time out.
 //! - A member that has completed a write which the log cancels has diverged, and reports that.
 //! - Entries are limited only after the log has recorded that all members take part, so older logs replay unchanged.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod memory;
+mod undecided;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_raft::{EntryId, Index, NodeId};
 
-use super::entries::{Decision, Exceeded, Own, Question, WritePosition};
-use super::list;
+pub(super) use self::memory::Memory;
+use self::undecided::{Stage, UndecidedEntry};
+use super::entries::{Decision, Exceeded, Own, Question, Upgrade, WritePosition};
 use super::notices::{Notices, Trouble};
 use crate::contract::{Tick, WorkLimit};
 
@@ -35,61 +38,11 @@ use crate::contract::{Tick, WorkLimit};
 pub(super) struct LongWrites {
     notices: Arc<Notices>,
     memory: Memory,
-    case: Option<Case>,
+    undecided: Option<UndecidedEntry>,
     /// The questions of other members about entries that this member has finished.
     unanswered: BTreeSet<Question>,
     /// True if the last attempt was undone, until the applier has asked.
     was_undone: bool,
-}
-
-/// What a snapshot keeps.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub(super) struct Memory {
-    #[prost(bool, tag = "1")]
-    is_enabled: bool,
-    /// The index of the last entry for which this state has followed a decision.
-    #[prost(uint64, tag = "2")]
-    last_decided: u64,
-}
-
-/// The next entry, from its first undone attempt until it is applied.
-#[derive(Debug)]
-struct Case {
-    entry: EntryId,
-    /// The writes that earlier decisions have canceled. An entry can contain timers besides its command.
-    canceled: Vec<WritePosition>,
-    stage: Stage,
-    /// The members that have exceeded the full limit since the last decision, and where.
-    exceeded: BTreeMap<NodeId, WritePosition>,
-    /// The time until this member proposes its result again.
-    repeat_in: Duration,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    /// The entry must be attempted within the preliminary limit.
-    Preliminary,
-    /// The decision may be among the committed entries up to `goal`, which is `None` before the first tick.
-    ReadingAhead {
-        goal: Option<Index>,
-    },
-    Probing,
-    /// The probe has finished the entry.
-    Finished,
-    /// The probe has stopped at this write. `wait` is `None` before the next tick.
-    Exceeded {
-        at: WritePosition,
-        wait: Option<Wait>,
-    },
-    /// The entry must be applied without a limit.
-    Granted,
-}
-
-/// The wait for the probes of the other members.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Wait {
-    elapsed: Duration,
-    patience: Duration,
 }
 
 /// How one attempt must run an entry.
@@ -104,47 +57,54 @@ impl LongWrites {
         Self {
             notices,
             memory: Memory::default(),
-            case: None,
+            undecided: None,
             unanswered: BTreeSet::new(),
             was_undone: false,
         }
     }
 
     pub(super) fn memory(&self) -> Option<Memory> {
-        (self.memory != Memory::default()).then_some(self.memory)
+        (self.memory != Memory::default()).then(|| self.memory.clone())
     }
 
     /// Forgets everything except for `memory`.
     pub(super) fn reset(&mut self, memory: Option<Memory>) {
         self.memory = memory.unwrap_or_default();
-        self.case = None;
+        self.undecided = None;
         self.unanswered.clear();
-        self.show();
+        self.update_notices();
     }
 
     pub(super) fn is_enabled(&self) -> bool {
         self.memory.is_enabled
     }
 
-    pub(super) fn set_enabled(&mut self, is_enabled: bool) {
-        self.memory.is_enabled = is_enabled;
+    pub(super) fn on_upgrade(&mut self, upgrade: &Upgrade) {
+        self.memory.is_enabled = upgrade.limits_work;
     }
 
     /// True while the next entry must not be applied.
     pub(super) fn is_waiting(&self) -> bool {
-        let is_decided = |case: &Case| matches!(case.stage, Stage::Preliminary | Stage::Granted);
-        self.case.as_ref().is_some_and(|case| !is_decided(case))
+        let is_decided =
+            |undecided: &UndecidedEntry| matches!(undecided.stage, Stage::Preliminary | Stage::Granted);
+        self.undecided
+            .as_ref()
+            .is_some_and(|undecided| !is_decided(undecided))
     }
 
     /// Returns how the next entry must be run. An attempt with [`WorkLimit::Full`] is a probe, and must be undone.
     pub(super) fn attempt(&self) -> Attempt {
-        let limit = match self.case.as_ref().map(|case| case.stage) {
+        let limit = match self.undecided.as_ref().map(|undecided| undecided.stage) {
             None | Some(Stage::Preliminary) => WorkLimit::Preliminary,
             Some(Stage::Probing) => WorkLimit::Full,
             Some(Stage::Granted) => WorkLimit::None,
             Some(stage) => panic!("an entry was applied while its decision was pending: {stage:?}"),
         };
-        let canceled = self.case.iter().flat_map(|case| &case.canceled).copied();
+        let canceled = self
+            .undecided
+            .iter()
+            .flat_map(|undecided| &undecided.canceled)
+            .copied();
         Attempt {
             limit,
             canceled: canceled.collect(),
@@ -153,23 +113,19 @@ impl LongWrites {
 
     /// Records that an attempt was undone. `stopped_at` is `None` if a probe has finished the entry.
     pub(super) fn on_undone(&mut self, entry: EntryId, stopped_at: Option<WritePosition>) {
-        let case = self.case.get_or_insert_with(|| Case {
-            entry,
-            canceled: Vec::new(),
-            stage: Stage::Preliminary,
-            exceeded: BTreeMap::new(),
-            repeat_in: Duration::ZERO,
-        });
-        assert_eq!(case.entry, entry, "an entry was applied before an undecided one");
-        case.repeat_in = Duration::ZERO;
-        case.stage = match (case.stage, stopped_at) {
+        let undecided = self.undecided.get_or_insert_with(|| UndecidedEntry::new(entry));
+        assert_eq!(
+            undecided.entry, entry,
+            "an entry was applied before an undecided one"
+        );
+        undecided.stage = match (undecided.stage, stopped_at) {
             (Stage::Preliminary, Some(_)) => Stage::ReadingAhead { goal: None },
-            (Stage::Probing, Some(at)) => Stage::Exceeded { at, wait: None },
+            (Stage::Probing, Some(at)) => Stage::Exceeded(at),
             (Stage::Probing, None) => Stage::Finished,
             (stage, _) => panic!("entry {entry} was undone without a reason: {stage:?}"),
         };
         self.was_undone = true;
-        self.show();
+        self.update_notices();
     }
 
     pub(super) fn take_undone(&mut self) -> bool {
@@ -179,18 +135,23 @@ impl LongWrites {
     /// Records that the next entry has been applied.
     #[inline]
     pub(super) fn on_applied(&mut self) {
-        if let Some(case) = self.case.take() {
-            self.memory.last_decided = case.entry.index.0;
-        }
+        self.undecided = None;
+    }
+
+    /// Records that an operator has skipped the next entry, so that no decision about it matters.
+    pub(super) fn on_skipped(&mut self, entry: Index) {
+        self.memory.forget_through(entry);
     }
 
     /// Examines an entry that follows the undecided one. The entries must be passed in log order.
     pub(super) fn read_ahead(&mut self, own: &Own) {
-        let Some(case) = &mut self.case else { return };
-        let question = case.question();
+        let Some(undecided) = &mut self.undecided else {
+            return;
+        };
+        let question = undecided.question();
         if let Own::Exceeded(report) = own {
             if report.question == question {
-                case.exceeded.insert(NodeId(report.member), report.at);
+                undecided.on_report(report);
             } else if report.question.entry < question.entry {
                 self.unanswered.insert(report.question);
             }
@@ -212,30 +173,31 @@ impl LongWrites {
     /// Applies a decision. Returns true if it cancels a write that this member has completed.
     pub(super) fn on_decision(&mut self, decision: &Decision) -> bool {
         self.unanswered.remove(&decision.question);
-        let is_first = decision.question.entry > self.memory.last_decided;
-        self.memory.last_decided = self.memory.last_decided.max(decision.question.entry);
+        let is_first = self.memory.add_decision(decision.question);
         is_first && decision.cancel.is_some()
     }
 
     /// Returns true if the entry must be probed now, because the log up to `read` has no decision.
     pub(super) fn begin_probe(&mut self, read: Index, committed: Index) -> bool {
-        let Some(case) = &mut self.case else { return false };
-        let Stage::ReadingAhead { goal } = &mut case.stage else {
+        let Some(undecided) = &mut self.undecided else {
+            return false;
+        };
+        let Stage::ReadingAhead { goal } = &mut undecided.stage else {
             return false;
         };
         // The goal stays fixed, because a busy member may never reach the latest commit index.
         if read < *goal.get_or_insert(committed) {
             return false;
         }
-        case.stage = Stage::Probing;
+        undecided.stage = Stage::Probing;
         true
     }
 
     /// Follows this member's own probe. Only for a log that has ended, or that no other member shares.
     pub(super) fn decide_alone(&mut self) {
-        match self.case.as_ref().map(|case| case.stage) {
+        match self.undecided.as_ref().map(|undecided| undecided.stage) {
             Some(Stage::Finished) => self.follow(None),
-            Some(Stage::Exceeded { at, .. }) => self.follow(Some(at)),
+            Some(Stage::Exceeded(at)) => self.follow(Some(at)),
             stage => panic!("a decision needs the result of a probe: {stage:?}"),
         }
     }
@@ -244,9 +206,9 @@ impl LongWrites {
     pub(super) fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Vec<Own> {
         // If an answer is lost, the report is repeated.
         let mut entries = Vec::from_iter(std::mem::take(&mut self.unanswered).into_iter().map(complete));
-        if let Some(case) = &mut self.case {
-            entries.extend(case.tick(tick, members));
-            let trouble = case.trouble(tick, members);
+        if let Some(undecided) = &mut self.undecided {
+            entries.extend(undecided.tick(tick, members));
+            let trouble = undecided.trouble();
             self.notices.set_trouble(Trouble::LongWrite, trouble);
         }
         entries
@@ -254,101 +216,22 @@ impl LongWrites {
 
     fn follow(&mut self, cancel: Option<WritePosition>) {
         assert!(self.is_waiting(), "only the first decision counts");
-        let case = self.case.as_mut().expect("an entry is waiting");
-        case.exceeded.clear();
-        case.canceled.extend(cancel);
-        case.stage = cancel.map_or(Stage::Granted, |_| Stage::Preliminary);
+        let undecided = self.undecided.as_mut().expect("an entry is waiting");
+        self.memory.add_decision(undecided.question());
+        undecided.follow(cancel);
         if cancel.is_some() {
             self.notices.tell(format!(
                 "canceled a write in entry {}, because it exceeded the embedded store's limit",
-                case.entry
+                undecided.entry
             ));
         }
-        self.show();
+        self.update_notices();
     }
 
     /// Holding new commands back limits the entries that must be kept in memory until the decision.
-    fn show(&self) {
+    fn update_notices(&self) {
         self.notices.set_awaits_decision(self.is_waiting());
         self.notices.set_trouble(Trouble::LongWrite, None);
-    }
-}
-
-impl Case {
-    fn question(&self) -> Question {
-        Question {
-            entry: self.entry.index.0,
-            round: self.canceled.len() as u64,
-        }
-    }
-
-    fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Option<Own> {
-        if let Stage::Exceeded { wait, .. } = &mut self.stage {
-            match wait {
-                Some(wait) => wait.elapsed += tick.passed,
-                // The probe has run since the previous tick.
-                None => {
-                    *wait = Some(Wait {
-                        elapsed: Duration::ZERO,
-                        patience: PATIENCE + tick.passed.saturating_mul(3),
-                    });
-                }
-            }
-        }
-        self.repeat_in = self.repeat_in.saturating_sub(tick.passed);
-        if !self.repeat_in.is_zero() {
-            return None;
-        }
-
-        let question = self.question();
-        let entry = match self.stage {
-            Stage::Finished => complete(question),
-            Stage::Exceeded { at, .. } if self.awaited(tick, members).is_empty() => {
-                self.exceeded.insert(tick.node, at);
-                Own::Decision(Decision {
-                    question,
-                    // Every member that has reported could finish all writes before this one.
-                    cancel: self.exceeded.values().min().copied(),
-                    members: self.exceeded.keys().map(|member| member.0).collect(),
-                })
-            }
-            Stage::Exceeded { at, .. } => Own::Exceeded(Exceeded {
-                question,
-                member: tick.node.0,
-                at,
-            }),
-            Stage::Preliminary | Stage::ReadingAhead { .. } | Stage::Probing | Stage::Granted => return None,
-        };
-        self.repeat_in = REPEAT_AFTER;
-        Some(entry)
-    }
-
-    /// Returns the members that may still finish the entry, after this member has failed to.
-    fn awaited(&self, tick: &Tick<'_>, members: &[NodeId]) -> Vec<NodeId> {
-        let Stage::Exceeded { wait: Some(wait), .. } = self.stage else {
-            return Vec::new();
-        };
-        let is_awaited = |member: &NodeId| match tick.programs.get(member) {
-            // An older release has no limit, so it may complete and acknowledge the write at any time.
-            Some(program) => !program.can_cancel || wait.elapsed < wait.patience,
-            None => wait.elapsed < WAIT_FOR_UNREACHABLE,
-        };
-        let has_reported = |member: &NodeId| *member == tick.node || self.exceeded.contains_key(member);
-        let silent = members.iter().copied().filter(|member| !has_reported(member));
-        silent.filter(is_awaited).collect()
-    }
-
-    fn trouble(&self, tick: &Tick<'_>, members: &[NodeId]) -> Option<String> {
-        let mut older = self.awaited(tick, members);
-        older.retain(|member| tick.programs.get(member).is_some_and(|it| !it.can_cancel));
-        (!older.is_empty()).then(|| {
-            format!(
-                "cannot cancel the write in entry {}, which exceeds the embedded store's limit. Upgrade {} to a \
-                 Quorate release newer than 0.2.2",
-                self.entry,
-                list(older)
-            )
-        })
     }
 }
 
@@ -360,16 +243,9 @@ fn complete(question: Question) -> Own {
     })
 }
 
-/// How long a reachable member is waited for, in addition to a multiple of this member's own probe.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Long enough for a member that has just started to hear from the others.
-const WAIT_FOR_UNREACHABLE: Duration = Duration::from_secs(3);
-const REPEAT_AFTER: Duration = Duration::from_secs(1);
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::application::supervisor::entries::Upgrade;
     use crate::application::supervisor::record::Record;
     use crate::golden::check_golden;
 
@@ -402,12 +278,13 @@ mod tests {
             encoded.push(bytes);
         }
 
+        let mut memory = Memory::default();
+        memory.is_enabled = true;
+        memory.forget_through(Index(5));
+        memory.add_decision(question);
         let record = Record {
             version: 1,
-            long_writes: Some(Memory {
-                is_enabled: true,
-                last_decided: 7,
-            }),
+            long_writes: Some(memory),
             ..Record::default()
         };
         let mut snapshot = Vec::new();
