@@ -23,6 +23,7 @@ use std::io;
 use std::sync::Arc;
 
 use quorate_node::Machine;
+use quorate_node::apply::CurrentCommand;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::contract::CommandId;
 use quorate_node::replay::Replay;
@@ -57,6 +58,9 @@ pub trait Workspace<M> {
     fn skipped_commands(&self) -> &[CommandId] {
         &[]
     }
+
+    /// Called before the log is replayed, so that another thread can notice a command that hangs.
+    fn watch(&mut self, _: CurrentCommand) {}
 
     /// Opens an empty store for a machine that has one. It is called after [`Self::disk`].
     ///

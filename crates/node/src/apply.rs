@@ -455,9 +455,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         match entry.payload {
             // A witness keeps no state: it only notes that there was a command.
             Payload::Command(_) if self.kind == MemberKind::Witness => {}
-            Payload::Command(command) if self.is_skipped(id, &command) => {
+            Payload::Command(command) if self.reason_to_skip(id, &command).is_some() => {
                 proposers.next_for(id).into_iter().for_each(P::lose);
-                self.skip(id);
+                self.skip(id, &command);
             }
             Payload::Command(command) => {
                 let misses = self.misses();
@@ -515,6 +515,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         self.since.entries -= 1;
         self.since.bytes -= entry.weight();
         self.backlog.put_back(entry);
+        self.current.note_long_write(id);
         self.finish_undo()
     }
 

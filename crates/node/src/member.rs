@@ -164,6 +164,7 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
         }
         let last = stored.last.index;
         applier.skip_commands(&settings.skipped_commands);
+        applier.check_skipped_commands()?;
         applier.set_remedies(Remedies {
             heals_alone: settings.is_managed,
             reconciliation: settings.reconciles.then_some(Reconciliation { node: id, last }),

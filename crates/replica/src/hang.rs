@@ -1,7 +1,7 @@
 //! Notices a state machine that hangs in one command, and tells the operator how to get past it.
 
 use std::convert::Infallible;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
 use crate::CommandId;
@@ -15,7 +15,11 @@ pub(crate) fn wait_or_describe(current: &CurrentCommand, has_ended: &Receiver<In
             return None;
         }
         if let Some(entry) = entry.filter(|_| entry == current.entry()) {
-            let advice = skip_advice(current.id());
+            let advice = if current.is_long_write() {
+                ". It has a long write, which is canceled automatically if it exceeds the embedded store's limit".to_owned()
+            } else {
+                skip_advice(current.id())
+            };
             return Some(format!(
                 "the state machine is still applying entry {entry}{advice}"
             ));
@@ -23,8 +27,8 @@ pub(crate) fn wait_or_describe(current: &CurrentCommand, has_ended: &Receiver<In
     }
 }
 
-/// Runs `replay`, and logs a warning if it hangs.
-pub(crate) fn warn_during<T>(current: CurrentCommand, replay: impl FnOnce() -> T) -> T {
+/// Logs a warning if a command of a replay hangs, until the result is dropped.
+pub(crate) fn watch_replay(current: CurrentCommand) -> Sender<Infallible> {
     let (running, has_ended) = mpsc::channel();
     let watch = move || {
         if let Some(message) = wait_or_describe(&current, &has_ended) {
@@ -35,8 +39,7 @@ pub(crate) fn warn_during<T>(current: CurrentCommand, replay: impl FnOnce() -> T
     let _ = std::thread::Builder::new()
         .name("replay-watch".to_owned())
         .spawn(watch);
-    let _running = running;
-    replay()
+    running
 }
 
 /// Returns the sentence that follows the error of a command that the state machine has failed at.

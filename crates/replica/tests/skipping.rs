@@ -167,6 +167,13 @@ async fn panicking_command_is_skipped_by_the_member_and_by_a_restore() {
     assert_eq!(cluster.node(1).read(()).await.unwrap(), [1, 2]);
     cluster.stop_node(1).await;
 
+    // The ID may stay in the settings, but one of an entry that was applied is refused.
+    cluster.start_from(config.clone().skip_command(command));
+    cluster.stop_node(1).await;
+    let applied = format!("{}@1-00000000", skipped - 1).parse().unwrap();
+    let refused = config.clone().skip_command(applied).start::<Fragile>();
+    assert_says(refused.unwrap_err(), &["must not be skipped", "already applied"]);
+
     let elsewhere = Scratch::new();
     let restored = cluster.config(1).data_dir(elsewhere.path()).skip_command(command);
     restored

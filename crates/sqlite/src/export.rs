@@ -65,7 +65,7 @@ pub fn export_backup(backup: impl AsRef<Path>, database: impl AsRef<Path>) -> Re
 }
 
 /// Verifies the checksums of a backup file, and checks the tables and indexes of the database in it. This function
-/// blocks, and needs space for a temporary copy of the database in the directory `scratch`.
+/// blocks, and needs space for a temporary copy of the database in the existing directory `scratch`.
 ///
 /// The indexes of a table that needs one of your own collations or functions are skipped with a warning.
 ///

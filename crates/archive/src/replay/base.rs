@@ -51,6 +51,7 @@ pub(super) fn load_base<M: Machine>(
     // Any failure here counts as local, even if the machine rejects the snapshot's contents, so no older base is tried.
     replay.restore(end.meta).map_err(ArchiveError::local)?;
     replay.skip_commands(workspace.skipped_commands());
+    workspace.watch(replay.current_command());
 
     Ok(Replayed {
         members: Arc::clone(&replay.members),

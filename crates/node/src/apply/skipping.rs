@@ -6,19 +6,23 @@
 //!
 //! - Whether a command is skipped depends only on the entry and on the operator's [`CommandId`].
 //! - A member that lacks the ID executes the command, and so hangs or stops again instead of diverging.
+//! - A member whose stored state has applied the command refuses to start with its ID.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use quorate_raft::EntryId;
+use quorate_raft::{EntryId, MemberKind};
 
-use super::{Applier, Respond};
+use super::{Applier, ApplyFailure, Respond};
 use crate::contract::{CommandId, Machine};
+use crate::tuning::RESTORE_GAP;
 
 /// Shows other threads the command that is being applied. After a failure, it keeps showing the failed command.
 #[derive(Clone, Debug)]
 pub struct CurrentCommand {
     slot: Arc<Mutex<Option<(EntryId, Bytes)>>>,
+    /// The last entry that has exceeded the embedded store's preliminary limit.
+    long_write: Arc<Mutex<Option<EntryId>>>,
     /// Called only on demand, so that applying a command computes no checksum.
     identify: fn(EntryId, &[u8]) -> Option<CommandId>,
 }
@@ -27,6 +31,7 @@ impl CurrentCommand {
     pub(super) fn new<M: Machine>() -> Self {
         Self {
             slot: Arc::default(),
+            long_write: Arc::default(),
             identify: CommandId::of::<M>,
         }
     }
@@ -42,6 +47,17 @@ impl CurrentCommand {
     pub fn id(&self) -> Option<CommandId> {
         let (entry, command) = self.slot().clone()?;
         (self.identify)(entry, &command)
+    }
+
+    /// True if the command is known to be slow in the embedded store, whose limit will end it.
+    #[must_use]
+    pub fn is_long_write(&self) -> bool {
+        let long_write = *self.long_write.lock().unwrap_or_else(PoisonError::into_inner);
+        long_write.is_some() && long_write == self.entry()
+    }
+
+    pub(super) fn note_long_write(&self, entry: EntryId) {
+        *self.long_write.lock().unwrap_or_else(PoisonError::into_inner) = Some(entry);
     }
 
     pub(super) fn set(&self, command: Option<(EntryId, Bytes)>) {
@@ -65,18 +81,52 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         self.skipped = commands.to_vec();
     }
 
-    pub(super) fn skip(&mut self, entry: EntryId) {
+    /// Checks the skipped commands against the state with which the member starts. Only a supervisor records skips.
+    ///
+    /// # Errors
+    /// If the member has applied one of them. It may have been acknowledged, so no other member may skip it.
+    pub fn check_skipped_commands(&mut self) -> Result<(), ApplyFailure> {
+        let Some(supervisor) = self
+            .machine
+            .supervisor()
+            .filter(|_| self.kind == MemberKind::Full)
+        else {
+            return Ok(());
+        };
+        // The indexes jump at a restore, whose backup may have ended before the command.
+        let last = self.applied.index.0;
+        let passed = last - last % RESTORE_GAP..=last;
+        let is_applied =
+            |command: &&CommandId| passed.contains(&command.index().0) && !supervisor.has_skipped(**command);
+        match self.skipped.iter().find(is_applied) {
+            None => Ok(()),
+            Some(command) => Err(ApplyFailure::Refused(format!(
+                "command {command} must not be skipped, because this member has already applied that entry; remove \
+                 the ID from `--skip-command` or `Config::skip_command` on all members"
+            ))),
+        }
+    }
+
+    /// Returns the operator's ID that matches this command.
+    pub(super) fn reason_to_skip(&self, entry: EntryId, command: &[u8]) -> Option<CommandId> {
+        if self.skipped.is_empty() {
+            return None;
+        }
+        let id = CommandId::of::<M>(entry, command)?;
+        // An operator may also have named a retry.
+        let matching = self.skipped.iter().filter(|skipped| skipped.covers(id));
+        matching.max_by_key(|skipped| skipped.index()).copied()
+    }
+
+    pub(super) fn skip(&mut self, entry: EntryId, command: &[u8]) {
+        let reason = self
+            .reason_to_skip(entry, command)
+            .expect("the caller has checked it");
         if let Some(supervisor) = self.machine.supervisor() {
-            supervisor.on_skipped(entry.index);
+            supervisor.on_skipped(entry.index, reason);
             supervisor.warn(format!("skipped the command in entry {entry}, as configured"));
         }
         // After this snapshot, a restart does not reach the command again.
         self.is_owed = true;
-    }
-
-    pub(super) fn is_skipped(&self, entry: EntryId, command: &[u8]) -> bool {
-        !self.skipped.is_empty()
-            && CommandId::of::<M>(entry, command)
-                .is_some_and(|id| self.skipped.iter().any(|skipped| skipped.covers(id)))
     }
 }

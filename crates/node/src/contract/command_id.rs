@@ -37,6 +37,10 @@ impl CommandId {
         Some(Self { entry, checksum })
     }
 
+    pub(crate) fn index(self) -> Index {
+        self.entry.index
+    }
+
     /// True if `other` is this command, or a later one with the same contents in the same term.
     ///
     /// A client that gets no response retries, so a command that cannot be applied is usually in the log several times.

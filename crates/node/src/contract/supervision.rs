@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_raft::{EntryId, Index, NodeId};
 
-use super::{ApplyError, Checkpoint, Machine};
+use super::{ApplyError, Checkpoint, CommandId, Machine};
 
 /// The supervisor of a machine, as the [`Applier`](crate::apply::Applier) sees it.
 pub trait Supervise {
@@ -62,8 +62,11 @@ pub trait Supervise {
     /// last entry that has been examined.
     fn begin_probe(&mut self, read: Index, committed: Index) -> bool;
 
-    /// Reports that the command in this entry was skipped on an operator's request.
-    fn on_skipped(&mut self, entry: Index);
+    /// Reports that the command in this entry was skipped, because it matches an operator's `command`.
+    fn on_skipped(&mut self, entry: Index, command: CommandId);
+
+    /// True if the state has skipped this command.
+    fn has_skipped(&self, command: CommandId) -> bool;
 
     /// Takes the result of the probe as the decision.
     fn decide_alone(&mut self);
@@ -152,6 +155,8 @@ pub enum Pause {
     Snapshot,
     /// It waits for the state of another member, or takes it.
     Healing,
+    /// It runs a write that has exceeded the embedded store's preliminary limit.
+    LongWrite,
 }
 
 impl Pause {
@@ -162,6 +167,9 @@ impl Pause {
             Self::Comparison => "is paused to hash its state",
             Self::Snapshot => "is paused to take a snapshot",
             Self::Healing => "is paused to fetch a snapshot from another member",
+            Self::LongWrite => {
+                "is running a long write, which is canceled automatically if it exceeds the limit"
+            }
         }
     }
 }

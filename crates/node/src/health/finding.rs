@@ -229,8 +229,8 @@ causes! {
     /// The member has paused applying commands while it hashes, serializes or fetches a large state. Reported only
     /// for applications that use the library.
     Paused = "paused",
-        "The member resumes automatically, and another member serves requests in the meantime. Do not \
-         restart the paused member.";
+        "The member resumes automatically, so do not restart it. Unless all members are paused, another one \
+         serves requests in the meantime.";
     /// The disk will soon be full.
     DiskLow = "disk_low",
         "Delete unrelated files from the member's disk, or enlarge the disk (see \

@@ -8,12 +8,14 @@
 //!   next restore clears it. After that step, the data directory is complete and durable.
 //! - This file deletes only scratch directories, and `set-aside` if it is empty.
 
+use std::convert::Infallible;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::ops::ControlFlow;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::mpsc::Sender;
 
 use quorate_archive::{Archive, ArchiveError, Goal, Moment, Point, Replayed, Watch, Workspace};
 use quorate_node::contract::CommandId;
@@ -21,9 +23,11 @@ use quorate_node::storage::SET_ASIDE;
 use quorate_wal::{Disk, OsDisk};
 
 use super::ArchiveConfig;
+use crate::apply::CurrentCommand;
 use crate::backup::{Backup, BackupError, Succession, staging::remove};
 use crate::codec::frame::ClusterId;
 use crate::config::Config;
+use crate::hang;
 use crate::machine::Machine;
 use crate::recovery::Rebuild;
 
@@ -214,6 +218,7 @@ impl Scratch {
             folder: self.path.join("state"),
             machine,
             skipped_commands: &self.skipped_commands,
+            hang_watch: None,
         };
         let state = archive.replay(goal, &mut workspace, watch)?;
         if state.skips_writes {
@@ -238,11 +243,16 @@ struct ReplayDirectory<'a, F> {
     folder: PathBuf,
     machine: F,
     skipped_commands: &'a [CommandId],
+    hang_watch: Option<Sender<Infallible>>,
 }
 
 impl<M: Machine, F: Fn() -> M> Workspace<M> for ReplayDirectory<'_, F> {
     fn skipped_commands(&self) -> &[CommandId] {
         self.skipped_commands
+    }
+
+    fn watch(&mut self, current: CurrentCommand) {
+        self.hang_watch = Some(hang::watch_replay(current));
     }
 
     fn machine(&mut self) -> M {

@@ -64,7 +64,8 @@ impl<M: Machine> Stopped<'_, M> {
             Ok(last) => last.index.min(committed),
             Err(contradiction) => self.lose(contradiction.to_string()).map(|()| Index::ZERO)?,
         };
-        hang::warn_during(replay.current_command(), || self.go_on(&mut replay, end))?;
+        let _watch = hang::watch_replay(replay.current_command());
+        self.go_on(&mut replay, end)?;
         // The directory knows that these entries were committed, so they were once in it.
         if replay.last().index < committed {
             self.lose(format!(

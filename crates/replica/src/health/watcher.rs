@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_node::cluster_clock::ClusterClock;
+use quorate_node::contract::Pause;
 use quorate_node::health::{
     Cause, Change, Connection, Effect, Finding, Monitor, ReportChanges, Sample, TICK, Verdict, space_alarm,
 };
@@ -199,6 +200,13 @@ impl<W> Watcher<W> {
         // Only an application can skip a command, and only a stall is worth its checksum.
         let is_named = self.host == Host::Library && apply_wait >= TICK;
         let command = is_named.then(|| self.sources.current_command.id()).flatten();
+        let supervision = self.sources.supervision.as_ref();
+        let long_write = self
+            .sources
+            .current_command
+            .is_long_write()
+            .then_some(Pause::LongWrite);
+        let pause = long_write.or_else(|| supervision?.notices.pause());
         let disk_error = self.sources.disk.probe_error.lock().clone();
         let (archived_index, backup) = self
             .sources
@@ -214,11 +222,7 @@ impl<W> Watcher<W> {
             disk_error: disk_error.as_deref(),
             apply_wait: batch.map_or(Duration::ZERO, |_| apply_wait),
             command,
-            pause: self
-                .sources
-                .supervision
-                .as_ref()
-                .and_then(|own| own.notices.pause()),
+            pause,
             loop_wait: self.ticks.since(self.sources.ticks.load(Ordering::Relaxed), now),
             lost_proposals: self.board.lost_proposals.load(Ordering::Relaxed),
             findings: &self.findings(status, clocks.real),

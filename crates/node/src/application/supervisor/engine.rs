@@ -10,6 +10,7 @@ mod snapshots;
 mod versions;
 
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
@@ -37,8 +38,8 @@ use crate::application::encoding::fields::Fields;
 use crate::application::encoding::{self, DecodeError, Shape, Summary, hash_unordered};
 use crate::clock::micros;
 use crate::contract::{
-    ApplyError, Checkpoint, Culprit, Effect, EncodeError, Pause, Program, ReadBack, Store, Supervise, Tick,
-    TooNew,
+    ApplyError, Checkpoint, CommandId, Culprit, Effect, EncodeError, Pause, Program, ReadBack, Store,
+    Supervise, Tick, TooNew,
 };
 use crate::timeouts::MAX_SKEW;
 
@@ -84,6 +85,8 @@ pub(crate) struct Supervisor<A> {
     turns: Turns,
     trials: Trials,
     long_writes: LongWrites,
+    /// The log indexes in the command IDs that an operator has had skipped.
+    skipped: BTreeSet<u64>,
     /// The limits for the current calls of the application.
     attempt: Attempt,
     /// The write at which the last call has exceeded its limit. The caller must undo that call.
@@ -157,6 +160,7 @@ impl<A: Application> Supervisor<A> {
             application,
             trials: Trials::new(Arc::clone(&effects.notices)),
             long_writes: LongWrites::new(Arc::clone(&effects.notices)),
+            skipped: BTreeSet::new(),
             attempt: Attempt::default(),
             stopped_at: None,
             route: None,
@@ -439,8 +443,13 @@ impl<A: Application> Supervise for Supervisor<A> {
         self.long_writes.begin_probe(read, committed)
     }
 
-    fn on_skipped(&mut self, entry: Index) {
+    fn on_skipped(&mut self, entry: Index, command: CommandId) {
         self.long_writes.on_skipped(entry);
+        self.skipped.insert(command.index().0);
+    }
+
+    fn has_skipped(&self, command: CommandId) -> bool {
+        self.skipped.contains(&command.index().0)
     }
 
     fn decide_alone(&mut self) {

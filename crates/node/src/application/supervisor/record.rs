@@ -58,6 +58,9 @@ pub(super) struct Record {
     /// Present if long writes can be canceled.
     #[prost(message, optional, tag = "12")]
     pub(super) long_writes: Option<long_writes::Memory>,
+    /// The log indexes in the command IDs that an operator has had skipped.
+    #[prost(uint64, repeated, tag = "13")]
+    pub(super) skipped: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

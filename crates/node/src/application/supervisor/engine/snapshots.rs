@@ -159,6 +159,7 @@ impl<A: Application> Supervisor<A> {
             comparison: self.comparison.memory.clone(),
             trials: self.trials.history(),
             long_writes: self.long_writes.memory(),
+            skipped: self.skipped.iter().copied().collect(),
             fields,
         }
     }
@@ -184,6 +185,7 @@ impl<A: Application> Supervisor<A> {
         self.comparison = Comparison::new(record.comparison);
         self.trials.reset(record.trials);
         self.long_writes.reset(record.long_writes);
+        self.skipped = record.skipped.into_iter().collect();
         self.route = None;
         self.effects.outputs = None;
         Ok(())

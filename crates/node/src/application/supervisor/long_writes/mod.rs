@@ -285,6 +285,7 @@ mod tests {
         let record = Record {
             version: 1,
             long_writes: Some(memory),
+            skipped: vec![5],
             ..Record::default()
         };
         let mut snapshot = Vec::new();
