@@ -77,6 +77,8 @@ def test_members_without_a_backup_never_start_empty_again(service):
 
 def test_faulty_write_is_undone_by_a_point_in_time_recovery(service):
     a, _, c = service.create()
+    # A revision that precedes the first full backup cannot be restored.
+    service.wait_for_backup(a)
     service.add(a, 500)
     revision = service.wait_for_backup(a)
     service.add(a, 66)
