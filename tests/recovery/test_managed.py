@@ -183,9 +183,11 @@ def test_stopped_survivor_is_recovered_and_others_follow(deployment: Deployment)
 def test_recovering_several_stopped_members_causes_no_split_brain(
     deployment: Deployment, order: str, *, managed: bool
 ) -> None:
-    a, b, c = deployment.bootstrap(managed=managed)
+    # A managed cluster cannot have two members. Its third member rejoins automatically.
+    a, b, *others = deployment.bootstrap("abc" if managed else "ab", managed=managed)
+    # The writes went through "a", and either side may be kept.
+    deployment.writer.verify(b, "small/")
     deployment.kill_all()
-    c.destroy()
     deployment.expect_new_cluster()
     for node in (a, b):
         deployment.recover(node, "--yes")
@@ -205,9 +207,9 @@ def test_recovering_several_stopped_members_causes_no_split_brain(
     assert "--keep" in deployment.recover(waiting, "--yes", code=NEEDS_DECISION).text
 
     deployment.recover(waiting, "--keep", kept.name, "--yes")
-    if not managed:
-        deployment.recover(c, "--yes")
-    deployment.start(c)
+    for node in others:
+        node.destroy()
+        deployment.start(node)
     deployment.verify()
 
 
