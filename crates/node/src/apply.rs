@@ -461,13 +461,12 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             }
             Payload::Command(command) => {
                 let misses = self.misses();
-                let retry = self.storing.is_some().then(|| command.clone());
                 let applied = self.execute(id, command)?;
-                if let Some(command) = retry.filter(|_| applied.is_err() && self.was_undone()) {
-                    return self.put_back(id, command).map(|()| None);
+                if applied.is_err() && self.was_undone() {
+                    return self.put_back().map(|()| None);
                 }
                 if applied.is_err() && self.misses() > misses && self.rescue(id)? {
-                    self.current.set(None);
+                    self.current.end();
                     proposers.next_for(id).into_iter().for_each(P::lose);
                     return Ok(None);
                 }
@@ -508,7 +507,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     }
 
     /// Reverses the bookkeeping of [`Self::apply`] for a command that was undone.
-    fn put_back(&mut self, id: EntryId, command: Bytes) -> Result<(), ApplyFailure> {
+    fn put_back(&mut self) -> Result<(), ApplyFailure> {
+        let (id, command) = self.current.get().expect("a failed command stays current");
         let payload = Payload::Command(command);
         let entry = Entry { id, payload };
         self.given = self.applied.index;
@@ -530,20 +530,20 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         {
             storing.uncommitted += command.len() as u64;
         }
-        self.current.set(Some((id, command.clone())));
+        self.current.begin(id, command.clone());
         let machine = &mut self.machine;
         // Unwind safe: the node stops after a panic, so nobody sees a half-changed state.
         let applied = catch_unwind(AssertUnwindSafe(|| dispatch(machine, id, command)));
         if matches!(applied, Ok(Ok(_))) {
-            self.current.set(None);
+            self.current.end();
         } else {
             // The application may have panicked or failed only because its store did. The command is not at fault then.
-            self.probe_store().inspect_err(|_| self.current.set(None))?;
+            self.probe_store().inspect_err(|_| self.current.end())?;
         }
         applied.map_err(|told| match told.downcast::<Culprit>() {
             Ok(named) => {
                 // A timer or a migration would also run at the next entry, so skipping this one would not help.
-                self.current.set(None);
+                self.current.end();
                 ApplyFailure::PanickedIn { id, culprit: named.0 }
             }
             Err(_) => ApplyFailure::Panicked(id),

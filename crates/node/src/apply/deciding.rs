@@ -133,7 +133,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
 
     /// Commits the store, so that undoing the next attempt does not repeat the earlier commands.
     pub(super) fn finish_undo(&mut self) -> Result<(), ApplyFailure> {
-        self.current.set(None);
+        self.current.end();
         self.finish_entry()
     }
 }

@@ -8,6 +8,7 @@
 //! - A member that lacks the ID executes the command, and so hangs or stops again instead of diverging.
 //! - A member whose stored state has applied the command refuses to start with its ID.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -20,7 +21,10 @@ use crate::tuning::RESTORE_GAP;
 /// Shows other threads the command that is being applied. After a failure, it keeps showing the failed command.
 #[derive(Clone, Debug)]
 pub struct CurrentCommand {
+    /// The command that was begun last.
     slot: Arc<Mutex<Option<(EntryId, Bytes)>>>,
+    /// Separate from `slot`, so that ending a command takes no lock.
+    is_running: Arc<AtomicBool>,
     /// The last entry that has exceeded the embedded store's preliminary limit.
     long_write: Arc<Mutex<Option<EntryId>>>,
     /// Called only on demand, so that applying a command computes no checksum.
@@ -31,6 +35,7 @@ impl CurrentCommand {
     pub(super) fn new<M: Machine>() -> Self {
         Self {
             slot: Arc::default(),
+            is_running: Arc::default(),
             long_write: Arc::default(),
             identify: CommandId::of::<M>,
         }
@@ -39,13 +44,13 @@ impl CurrentCommand {
     /// Returns the command's entry, or `None` between commands.
     #[must_use]
     pub fn entry(&self) -> Option<EntryId> {
-        self.slot().as_ref().map(|(entry, _)| *entry)
+        self.get().map(|(entry, _)| entry)
     }
 
     /// Returns the command's ID, or `None` between commands and for an entry that cannot be skipped.
     #[must_use]
     pub fn id(&self) -> Option<CommandId> {
-        let (entry, command) = self.slot().clone()?;
+        let (entry, command) = self.get()?;
         (self.identify)(entry, &command)
     }
 
@@ -60,10 +65,24 @@ impl CurrentCommand {
         *self.long_write.lock().unwrap_or_else(PoisonError::into_inner) = Some(entry);
     }
 
-    pub(super) fn set(&self, command: Option<(EntryId, Bytes)>) {
-        *self.slot() = command;
+    pub(super) fn get(&self) -> Option<(EntryId, Bytes)> {
+        let slot = self.slot();
+        slot.clone().filter(|_| self.is_running.load(Ordering::Relaxed))
     }
 
+    #[inline]
+    pub(super) fn begin(&self, entry: EntryId, command: Bytes) {
+        let mut slot = self.slot();
+        *slot = Some((entry, command));
+        self.is_running.store(true, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(super) fn end(&self) {
+        self.is_running.store(false, Ordering::Relaxed);
+    }
+
+    #[inline]
     fn slot(&self) -> MutexGuard<'_, Option<(EntryId, Bytes)>> {
         self.slot.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -117,15 +117,24 @@ impl Effects {
     }
 
     /// Makes the following calls reversible, until [`Self::keep_attempt`] or [`Self::undo_attempt`].
+    #[inline]
     pub(super) fn begin_attempt(&mut self) {
         self.timers.begin_attempt();
         self.unpublished = Some(Vec::new());
     }
 
+    #[inline]
     pub(super) fn keep_attempt(&mut self) {
         self.timers.keep_attempt();
-        for (change, kept_bytes) in self.unpublished.take().into_iter().flatten() {
-            self.notices.changes().push(change, self.id.index, kept_bytes);
+        if let Some(changes) = self.unpublished.take().filter(|changes| !changes.is_empty()) {
+            self.publish_all(changes);
+        }
+    }
+
+    fn publish_all(&self, changes: Vec<(bytes::Bytes, usize)>) {
+        let mut log = self.notices.changes();
+        for (change, kept_bytes) in changes {
+            log.push(change, self.id.index, kept_bytes);
         }
     }
 

@@ -39,10 +39,12 @@ impl Timers {
     }
 
     /// Records the following changes, until they are kept or undone.
+    #[inline]
     pub(super) fn begin_attempt(&mut self) {
         self.undo_log = Some(Vec::new());
     }
 
+    #[inline]
     pub(super) fn keep_attempt(&mut self) {
         self.undo_log = None;
     }

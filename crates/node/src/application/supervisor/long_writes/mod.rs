@@ -75,6 +75,7 @@ impl LongWrites {
         self.update_notices();
     }
 
+    #[inline]
     pub(super) fn is_enabled(&self) -> bool {
         self.memory.is_enabled
     }
@@ -93,22 +94,24 @@ impl LongWrites {
     }
 
     /// Returns how the next entry must be run. An attempt with [`WorkLimit::Full`] is a probe, and must be undone.
+    #[inline]
     pub(super) fn attempt(&self) -> Attempt {
-        let limit = match self.undecided.as_ref().map(|undecided| undecided.stage) {
-            None | Some(Stage::Preliminary) => WorkLimit::Preliminary,
-            Some(Stage::Probing) => WorkLimit::Full,
-            Some(Stage::Granted) => WorkLimit::None,
-            Some(stage) => panic!("an entry was applied while its decision was pending: {stage:?}"),
+        let Some(undecided) = &self.undecided else {
+            return Attempt {
+                limit: WorkLimit::Preliminary,
+                canceled: Vec::new(),
+            };
         };
-        let canceled = self
-            .undecided
-            .iter()
-            .flat_map(|undecided| &undecided.canceled)
-            .copied();
-        Attempt {
-            limit,
-            canceled: canceled.collect(),
-        }
+        let limit = match undecided.stage {
+            Stage::Preliminary => WorkLimit::Preliminary,
+            Stage::Probing => WorkLimit::Full,
+            Stage::Granted => WorkLimit::None,
+            stage @ (Stage::ReadingAhead { .. } | Stage::Finished | Stage::Exceeded(_)) => {
+                panic!("an entry was applied while its decision was pending: {stage:?}")
+            }
+        };
+        let canceled = undecided.canceled.clone();
+        Attempt { limit, canceled }
     }
 
     /// Records that an attempt was undone. `stopped_at` is `None` if a probe has finished the entry.
