@@ -425,7 +425,6 @@ impl Follower {
         }
         core.promise.make(leader);
         core.deferral = Deferral::Unused;
-        core.election_hold = None;
         self.restart_election_timeout(core);
         true
     }
@@ -467,6 +466,7 @@ impl Follower {
                 }
                 self.verified = self.verified.max(match_index);
                 core.clear_refusal();
+                core.end_hold_if_confirmed(match_index);
                 core.note_told(match_index);
                 core.commit_to(msg.commit.min(match_index));
                 core.send_when_durable(from, accepted(match_index));
@@ -489,6 +489,7 @@ impl Follower {
                 last,
             });
         }
+        core.end_hold_if_confirmed(index);
         self.verified = self.verified.max(core.log.commit_index());
         core.commit_to(index.min(self.verified));
     }

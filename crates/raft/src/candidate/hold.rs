@@ -6,7 +6,8 @@
 //! - A hold only withholds campaigns and votes, which cannot violate safety.
 //! - [`ElectionHold::Committed`] never blocks a correct election, because a node that can win one has all committed
 //!   entries (paper §5.4.1).
-//! - A hold ends when the node follows a leader. Clients already see that leader's state.
+//! - A hold ends when the node follows a leader that has all entries which are committed here. Clients already see that
+//!   leader's state. The node refuses any other leader, and then still has its outdated log.
 
 use crate::core::Core;
 use crate::node::Node;
@@ -44,6 +45,13 @@ impl Node {
 }
 
 impl Core {
+    /// Call it when the leader's log is known to agree with this one up to `index`.
+    pub(crate) fn end_hold_if_confirmed(&mut self, index: Index) {
+        if index >= self.log.commit_index() {
+            self.election_hold = None;
+        }
+    }
+
     pub(crate) fn hold_allows_campaign(&self) -> bool {
         self.election_hold != Some(ElectionHold::NoCampaign) && self.hold_allows_log(self.log.last())
     }
