@@ -241,15 +241,11 @@ pub(super) fn follow_log(
             reach.update_time(&last.chunk, start);
         }
 
-        let later = Vec::from_iter(inventory.log.range(reach.next_chunk..).map(|(number, _)| *number));
-        let Some(next) = first_readable(archive, later, cluster, inventory)? else {
+        let Some(next) = next_regular_chunk(archive, reach.next_chunk, cluster, inventory)? else {
             break;
         };
-        // No entry is missing if the skipped chunks were heartbeats, or the base contains their entries. The second
-        // condition is false only for the chunk that a successor appends to close the lineage. That chunk proves
-        // nothing, because its writer may have skipped the same chunks.
-        let has_all_entries =
-            next.chunk.after <= reach.last_index && next.chunk.accounts_for_earlier_chunks();
+        // No entry is missing if the skipped chunks were heartbeats, or the base contains their entries.
+        let has_all_entries = next.chunk.after <= reach.last_index;
         // If no chunk was skipped, this is the one that verification found discontiguous. It may have been replaced
         // since, but its recorded extent would stop every further pass, and the loop would never end.
         let makes_progress = next.number > reach.next_chunk;
@@ -296,6 +292,26 @@ fn pass_consecutive_chunks(inventory: &mut Inventory, reach: &mut Reach) -> u64 
         number += 1;
     }
     number
+}
+
+/// Returns the first readable chunk from the number `first` on that shows where the preceding chunks end.
+///
+/// A chunk that closes the lineage does not, because its writer may have skipped the same chunks. It is followed by
+/// others if one copy of the backup was written over another.
+fn next_regular_chunk(
+    archive: &Archive,
+    first: u64,
+    cluster: ClusterId,
+    inventory: &mut Inventory,
+) -> Result<Option<NumberedChunk>, ArchiveError> {
+    let numbers = Vec::from_iter(inventory.log.range(first..).map(|(number, _)| *number));
+    let mut numbers = numbers.into_iter();
+    while let Some(next) = first_readable(archive, &mut numbers, cluster, inventory)? {
+        if next.chunk.accounts_for_earlier_chunks() {
+            return Ok(Some(next));
+        }
+    }
+    Ok(None)
 }
 
 /// Reads the listed chunks with these `numbers` until one is readable. The unreadable ones are recorded as damage and
