@@ -131,3 +131,33 @@ fn leftover_chunks_do_not_hide_restorable_revisions() {
 fn closing_chunk_does_not_hide_repaired_chunk() {
     run_in("backup", 110_595, 0);
 }
+
+/// The operator copied a closing chunk into the middle of a log, right after a missing heartbeat.
+#[test]
+fn closing_chunk_does_not_hide_restorable_revisions() {
+    run_in("backup", 100_002_995, 0);
+}
+
+/// A client repeated a lost write in the restored cluster, which thereby reached the same state.
+#[test]
+fn repeated_write_belongs_to_the_restored_cluster() {
+    run_in("backup", 99_000_623, 0);
+}
+
+/// The recovered members ran in the place of the lost ones.
+#[test]
+fn successor_of_a_fenced_cluster_need_not_wait_for_its_lease() {
+    run(99_000_057, 0);
+}
+
+/// Two members were rolled back to before the first backup, and elected a leader that the third one refused.
+#[test]
+fn refused_leader_does_not_make_outdated_data_readable() {
+    run_in("recovery", 100_000_552, 0);
+}
+
+/// The last member stopped because it detected that it had lost entries.
+#[test]
+fn run_continues_after_all_members_have_stopped() {
+    run_in("startup", 100_007_807, 0);
+}

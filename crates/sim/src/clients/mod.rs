@@ -237,9 +237,11 @@ impl Clients {
         self.request(node, Requester::Nobody)
     }
 
-    /// Sets the nodes that clients may ask from now on.
+    /// Sets the nodes that clients may ask from now on. If no node is left, clients keep trying the previous ones.
     pub(crate) fn know(&mut self, nodes: Vec<NodeId>) {
-        self.nodes = nodes;
+        if !nodes.is_empty() {
+            self.nodes = nodes;
+        }
     }
 
     /// The number of operators' requests without an answer.

@@ -30,6 +30,9 @@ use crate::world::managed::{Checked, HealingMark, machine};
 pub(super) struct Ledger {
     /// Each by the hash of the state after it.
     pub(super) writes: BTreeMap<u64, Write>,
+    /// The index at which a later cluster has made one of those writes again. A client repeats a write that a recovery
+    /// has lost, which can lead to the same state.
+    repeats: BTreeMap<(u64, ClusterId), Index>,
     /// The writes that a restore has. `None` if the bucket has changed since that was tried.
     restorable: Option<BTreeSet<u64>>,
     /// The results of those restores.
@@ -119,7 +122,10 @@ impl ContinuousBackup {
                 is_applied_by_member: false,
             };
             let ledger = &mut self.ledger;
-            ledger.writes.entry(after.value()).or_insert(write);
+            let first = ledger.writes.entry(after.value()).or_insert(write);
+            if first.cluster != write.cluster {
+                ledger.repeats.insert((after.value(), write.cluster), index);
+            }
         }
     }
 
@@ -212,7 +218,10 @@ impl ContinuousBackup {
                 && since.is_some_and(|since| since + 3 * LEASE < env.now())
         };
         let is_calm = self.ledger.harmed_at.is_none() && !self.may_bucket_fail();
-        let is_living = env.now() < heard + LEASE || is_calm && hosts.hosts().any(is_lively);
+        // A successor that recognizes its predecessor's seats does not wait for the lease of a cluster without a quorum.
+        let is_fenced = self.has_seats && !hosts.can_go_on(env, cluster, owner, |_| true);
+        let has_lease = env.now() < heard + LEASE && !is_fenced;
+        let is_living = has_lease || is_calm && hosts.hosts().any(is_lively);
         let closes = !change.is_deletion && number.is_some() && self.ledger.heirs.contains_key(by);
         env.reach_healing(HealingMark::LineageTakenOver);
         ServiceRule::BackupHasOwner.require(closes && !is_living, || {
@@ -270,12 +279,7 @@ impl ContinuousBackup {
             .iter()
             .filter(|it| matches!(it.cause, Cause::BackupBehind | Cause::BackupGap));
         let said = (safe, String::from_iter(findings.map(|it| &*it.detail)));
-        let is_safe =
-            |write: &Write| safe > Index::ZERO && (write.cluster != cluster_id || write.index <= safe);
-        let by_index = ledger
-            .history(state)
-            .find(|(_, write)| is_safe(write))
-            .map(|(it, _)| it);
+        let by_index = ledger.newest_up_to(state, cluster_id, safe).map(|(it, _)| it);
         let lag = verdict.backup_lag;
         ServiceRule::SafeMeansRestorable.require_of(host, lag.is_some() || time.is_none(), || {
             "did not report its backup lag although the cluster time needed to calculate the lag is \
@@ -366,8 +370,8 @@ impl ContinuousBackup {
     ) -> Checked {
         let applier = &cluster.running(machine(leader)).apply.applier;
         let state = applier.machine().machine().state().value();
-        let newest = self.ledger.history(state).find(|(_, write)| write.index <= safe);
-        let Some((claimed, write)) = newest else {
+        let cluster_id = cluster.server(machine(leader)).owner.0;
+        let Some((claimed, write)) = self.ledger.newest_up_to(state, cluster_id, safe) else {
             return Ok(());
         };
         let is_true = self.can_restore(env, keyspace, claimed)? || self.has_hidden_damage();
@@ -500,6 +504,16 @@ impl Ledger {
     pub(super) fn history(&self, state: u64) -> impl Iterator<Item = (u64, Write)> {
         let find = |state| Some((state, *self.writes.get(&state)?));
         std::iter::successors(find(state), move |(_, write)| find(write.before))
+    }
+
+    /// The newest write in `state` that a backup of `cluster` has if it ends at the index `last`. Every backup of a
+    /// cluster has the writes that the cluster has inherited.
+    fn newest_up_to(&self, state: u64, cluster: ClusterId, last: Index) -> Option<(u64, Write)> {
+        self.history(state).find(|(after, write)| {
+            let repeated = self.repeats.get(&(*after, cluster)).copied();
+            let own_index = repeated.or((write.cluster == cluster).then_some(write.index));
+            last > Index::ZERO && own_index.is_none_or(|index| index <= last)
+        })
     }
 }
 
