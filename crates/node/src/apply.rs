@@ -11,204 +11,42 @@ mod commit_budget;
 mod deciding;
 mod detached;
 mod differing;
+mod failure;
 mod layered;
 mod proposers;
 mod queries;
 mod rescue;
+mod restoring;
 mod saving;
 mod scrubbing;
 mod skipping;
 mod storing;
 mod supervision;
+mod task;
 mod view;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_raft::{Configuration, Entry, EntryId, Event, Index, MemberKind, Payload, SnapshotMeta};
+use quorate_raft::{Configuration, Entry, EntryId, Index, MemberKind, Payload, SnapshotMeta};
 
-use crate::contract::{
-    ApplyError, CommandId, CorruptStore, Culprit, Effect, Machine, Pause, RestoreError, TooNew, is_own,
-};
+use crate::contract::{ApplyError, CommandId, Culprit, Effect, Machine, Pause, is_own};
 use crate::saver::Retry;
-use crate::storage::{Damage, RecordStore, Snapshots, StorageError};
+use crate::storage::{RecordStore, Snapshots};
 use deciding::Backlog;
 pub use differing::{Reconciliation, Remedies};
+pub use failure::ApplyFailure;
 pub use proposers::Proposers;
 use queries::HeldQueries;
 pub use queries::{BackgroundWork, QueryFailure, ReleasedQueries};
 pub use skipping::CurrentCommand;
 use storing::Storing;
 pub(crate) use supervision::{Outcome, dispatch};
+pub use task::{ApplyTask, Progress, Reading, Respond};
 pub use view::SnapshotPolicy;
 use view::{Before, Since, View};
-
-/// Work for the apply side, to be done in the order of the fields.
-#[derive(Debug)]
-pub struct ApplyTask<P, R> {
-    /// Events of the core, for the machine.
-    pub events: Vec<Event>,
-    /// A received snapshot to restore the machine from: before the entries that follow it.
-    pub restore: Option<SnapshotMeta>,
-    /// Entries to apply.
-    pub entries: Vec<Entry>,
-    /// The callers that proposed some of the entries.
-    pub proposers: Vec<(EntryId, P)>,
-    /// Queries, each with the index that must be applied first.
-    pub reads: Vec<(Index, R)>,
-    /// The last entry that is known to be on this member's disk. An embedded store records it with its commits, so that
-    /// a start notices a log that was replaced by an older one.
-    pub durable: Index,
-}
-
-impl<P, R> ApplyTask<P, R> {
-    /// True if there is nothing to do.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.events.is_empty()
-            && self.restore.is_none()
-            && self.entries.is_empty()
-            && self.proposers.is_empty()
-            && self.reads.is_empty()
-    }
-}
-
-impl<P, R> Default for ApplyTask<P, R> {
-    fn default() -> Self {
-        Self {
-            events: Vec::new(),
-            restore: None,
-            entries: Vec::new(),
-            proposers: Vec::new(),
-            reads: Vec::new(),
-            durable: Index::ZERO,
-        }
-    }
-}
-
-/// Takes the answer to one request.
-pub trait Respond<T> {
-    /// Sends the answer.
-    fn respond(self, value: T);
-
-    /// Called once, just before a query starts. Returns false if the caller has left, and the query is then dropped.
-    fn try_start(&self) -> bool {
-        true
-    }
-
-    /// Tells the caller that there will be no answer: its command is in a snapshot that another member has sent, or its
-    /// query has panicked.
-    fn lose(self)
-    where
-        Self: Sized,
-    {
-    }
-
-    /// Tells the caller that every member has skipped its command.
-    fn refuse(self, _reason: TooNew)
-    where
-        Self: Sized,
-    {
-        self.lose();
-    }
-}
-
-/// A query, and the means to answer it.
-#[derive(Debug)]
-pub struct Reading<Q, A> {
-    /// The query.
-    pub query: Q,
-    /// The receiver of the answer.
-    pub responder: A,
-}
-
-/// The result of a task, which the owner reports to the driver.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Progress {
-    /// The snapshot from which the machine was restored, if the task had one.
-    pub restored: Option<EntryId>,
-    /// The last index that the core has handed over and that is applied. The machine may be ahead of it.
-    pub applied: Index,
-}
-
-/// The reason why the apply side cannot go on. The node stops.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ApplyFailure {
-    /// This process does not understand a committed command.
-    #[error(transparent)]
-    Apply(#[from] ApplyError),
-    /// The machine panicked.
-    #[error(
-        "`apply` panicked at entry {0}; fix `apply` and restart. All members apply the same entries, so \
-         the other members will also stop at this entry. Use `quorate::describe_entry` to inspect the \
-         entry"
-    )]
-    Panicked(EntryId),
-    /// Code of the machine panicked that has run at this entry, and is not the entry's own command.
-    #[error(
-        "{culprit} panicked at entry {id}; fix the panic and restart. The other members will also stop at \
-         this entry"
-    )]
-    PanickedIn {
-        /// The id of the entry.
-        id: EntryId,
-        /// The code, such as "`migrate` to version 2".
-        culprit: String,
-    },
-    /// The data is sound, and this program must not use it. Unlike damage, that is no reason to replace the member.
-    #[error("{0}")]
-    Refused(String),
-    /// The machine's own store has failed.
-    #[error("the embedded store failed: {0}. Fix the cause and restart the member")]
-    Store(String),
-    /// The files of the machine's own store are corrupt.
-    #[error(
-        "{0}. A managed member with peers replaces its data automatically. Restart any other member once. If that \
-         does not repair it, replace the member, or restore a backup if no other member has the data"
-    )]
-    CorruptStore(CorruptStore),
-    /// The file of a snapshot cannot be opened.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    /// The state cannot be restored from a snapshot.
-    #[error("snapshot {id}: {error}")]
-    Restore {
-        /// The id of the snapshot.
-        id: EntryId,
-        /// The cause.
-        error: RestoreError,
-    },
-}
-
-impl ApplyFailure {
-    /// Classifies an error of the machine's own store.
-    #[must_use]
-    pub fn of_store(error: &io::Error) -> Self {
-        match CorruptStore::of(error) {
-            Some(corruption) => Self::CorruptStore(corruption.clone()),
-            None => Self::Store(error.to_string()),
-        }
-    }
-
-    /// The damage that this failure reports, if it reports any.
-    #[must_use]
-    pub fn damage(&self) -> Option<Damage> {
-        match self {
-            Self::Storage(error) => error.damage(),
-            Self::CorruptStore(corruption) => Some(Damage::of_member(corruption.to_string())),
-            Self::Restore { .. } => Some(Damage::of_member(self.to_string())),
-            Self::Apply(_)
-            | Self::Refused(_)
-            | Self::Store(_)
-            | Self::Panicked(_)
-            | Self::PanickedIn { .. } => None,
-        }
-    }
-}
 
 /// Owns a machine, and knows the last entry applied to it.
 #[derive(Debug)]
@@ -496,8 +334,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// Acts on the supervisor's own entry `id`. Returns true if a snapshot has replaced the state.
     fn on_effect(&mut self, id: EntryId, effect: Effect) -> Result<bool, ApplyFailure> {
         match effect {
-            // After this snapshot no restart needs the rules of the earlier version.
-            Effect::Upgraded => self.is_owed = true,
+            // After this snapshot no restart replays the entries that another program would apply differently.
+            Effect::Upgraded | Effect::WriteCanceled => self.is_owed = true,
             Effect::HashRows => self.begin_hashing(id),
             Effect::Agrees(check) => self.on_agreement(check),
             Effect::Differs(difference) => return self.on_difference(id, &difference),
@@ -548,54 +386,5 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             }
             Err(_) => ApplyFailure::Panicked(id),
         })
-    }
-
-    fn restore(&mut self, meta: &SnapshotMeta) -> Result<(), ApplyFailure> {
-        let id = meta.id;
-        assert!(
-            id.index >= self.applied.index,
-            "snapshot {id} is older than the state at {}: the core must not go back",
-            self.applied
-        );
-        if !matches!(self.view, View::None) {
-            // Not `None`: the file of the interrupted snapshot is still open, and there may be only one.
-            self.close_view(View::Read);
-        }
-        self.is_owed = false;
-        self.retry = None;
-        self.applied = match self.kind {
-            MemberKind::Full if self.storing.is_some() => self.resume_store(meta)?,
-            MemberKind::Full => self.restore_machine(meta).map(|()| id)?,
-            MemberKind::Witness => id,
-        };
-        self.configuration = Arc::clone(&meta.configuration);
-        self.since = Since::default();
-        self.before = None;
-        Ok(())
-    }
-
-    fn restore_machine(&mut self, meta: &SnapshotMeta) -> Result<(), ApplyFailure> {
-        let id = meta.id;
-        let snapshot = self.snapshots.restore(meta)?;
-        if let Some(segments) = snapshot.segments {
-            self.machine.attach(segments);
-            // Until a snapshot lists the segments, each start has to append all records again.
-            self.is_owed = !snapshot.is_listed;
-        }
-        let mut bytes = 0;
-        let count = |chunk: &io::Result<Bytes>| bytes += chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
-        let restored = self.machine.restore(&mut snapshot.chunks.inspect(count));
-        self.snapshot_bytes = bytes;
-        restored.map_err(|error| self.not_restored(id, error))
-    }
-
-    fn not_restored(&mut self, id: EntryId, error: RestoreError) -> ApplyFailure {
-        match error {
-            // The checksums of the file were right, so the user's types are at fault.
-            RestoreError::Invalid(_) if self.machine.supervisor().is_some() => {
-                ApplyFailure::Refused(format!("snapshot {id}: {error}"))
-            }
-            RestoreError::Invalid(_) | RestoreError::Read(_) => ApplyFailure::Restore { id, error },
-        }
     }
 }

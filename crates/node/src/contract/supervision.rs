@@ -124,6 +124,8 @@ pub enum Effect {
     None,
     /// A new version is in effect. The applier saves a snapshot, so that no restart needs the earlier rules.
     Upgraded,
+    /// A long write was canceled. The applier saves a snapshot, because release 0.2.2 would hang if it replayed it.
+    WriteCanceled,
     /// The rows of the store are to be hashed as they are now, while later entries are applied.
     HashRows,
     /// The state was right at the check with this index. A check made since the start ends a reconciliation.

@@ -7,6 +7,7 @@ mod harness;
 mod managed;
 mod moving;
 mod runaway;
+mod undecided;
 
 use std::sync::mpsc;
 

@@ -83,6 +83,18 @@ fn endless_delete_fails_and_the_cluster_continues() {
 }
 
 #[test]
+fn canceled_write_is_followed_by_a_snapshot() {
+    let mut cluster = Cluster::with_size(1);
+    let node = cluster.start::<Usual>(1);
+    cluster.write(1, CYCLE);
+    let before = wait(node.status()).unwrap().commit_index;
+    cluster.try_write(1, DELETE_SUBTREE).unwrap_err();
+    super::eventually("a snapshot covers the write", || {
+        (wait(node.status()).unwrap().snapshot.index > before).then_some(())
+    });
+}
+
+#[test]
 fn decision_arrives_behind_more_entries_than_a_member_normally_buffers() {
     let mut cluster = Cluster::with_size(1);
     let mut config = cluster.config(1);

@@ -47,7 +47,7 @@ impl<A: Application> Supervisor<A> {
 
     pub(super) fn apply_decision(&mut self, decision: &Decision) -> Effect {
         if !self.long_writes.on_decision(decision) {
-            return Effect::None;
+            return decision.cancel.map_or(Effect::None, |_| Effect::WriteCanceled);
         }
         Effect::Differs(Difference {
             text: format!(
