@@ -367,6 +367,22 @@ mod tests {
     }
 
     #[test]
+    fn witness_alone_accepts_no_writes() {
+        for (stalled, expected) in [(1, State::Degraded), (2, State::Unavailable)] {
+            let mut witness = view("c", &json!([{"cause": "apply_stuck", "member": "a"}]));
+            witness.replication.get_mut("c").unwrap().role = "witness".to_owned();
+            for member in &mut witness.verdict.members[..stalled] {
+                member.state = "failing".to_owned();
+            }
+            let report = Report::new(&Evidence {
+                views: vec![witness],
+                ..Evidence::default()
+            });
+            assert_eq!(report.state, expected);
+        }
+    }
+
+    #[test]
     fn replica_is_healthy_but_accepts_no_writes() {
         let mut replica = view("a", &json!([]));
         replica.verdict.migration =

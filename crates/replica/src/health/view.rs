@@ -296,9 +296,15 @@ impl View {
             .map(|member| member.name.as_str())
     }
 
-    /// True if writes through the reporting member succeed, or would if the cluster were not a read-only replica.
+    /// True if writes through the reporting member succeed, or would if the cluster were not a read-only replica. A
+    /// witness answers for the other members, because it accepts no writes itself.
     pub fn accepts_writes(&self) -> bool {
-        self.has_quorum && self.state != super::State::Failing.name()
+        let failing = super::State::Failing.name();
+        let is_witness = |id: &String| self.replication.get(id).is_some_and(|it| it.role == "witness");
+        let can_serve = |member: &Member| member.state != failing && !is_witness(&member.id);
+        let is_only_witness_left =
+            self.id.as_ref().is_some_and(is_witness) && !self.members.iter().any(can_serve);
+        self.has_quorum && self.state != failing && !is_only_witness_left
     }
 
     /// True if the reporting member is the leader.
