@@ -42,6 +42,28 @@ def test_total_loss_is_recovered_from_the_backup(service, witness):
     assert service.add(b, 1) == 501
 
 
+@pytest.mark.parametrize("witness", [False, True])
+def test_recovering_several_stopped_members_causes_no_split_brain(service, witness):
+    a, b, c = nodes = service.create(witness=witness, backup=False)
+    service.add(a, 500)
+    assert service.add(b, 0) == 500
+    for node in nodes:
+        node.kill()
+    for node in (a, b):
+        service.operate(node, "recover", "--yes")
+
+    service.start(a)
+    assert service.add(a, 1) == 501
+    service.start(b, c)
+    service.cluster.wait("b to find the other cluster", lambda: "elects no leader" in b.log())
+    service.wait_for_state(b, "split_brain")
+    assert "--keep" in service.operate(b, "recover", "--yes", code=4)
+
+    service.operate(b, "recover", "--keep", "a", "--yes")
+    service.wait_for_state(a, "healthy")
+    assert service.add(b, 0) == 501
+
+
 def test_recovery_keeps_the_writes_that_only_the_backup_has(service):
     a, b, c = service.create()
     service.add(a, 3)
