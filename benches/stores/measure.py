@@ -26,6 +26,7 @@ MEMORY_LIMIT_BYTES = 1 << 30
 RECOVERY_ROW_BYTES = 1000
 # Three databases and a snapshot on both the sender and the receiver, plus 10% for page overhead and logs.
 RECOVERY_DISK_FACTOR = 5.5
+CREATE_INDEX = "CREATE INDEX texts_by_prefix ON texts (substr(text, 1, 24))"
 PAUSE_INTERVAL_SECONDS = 5
 
 
@@ -87,7 +88,7 @@ def slow_query(clients: list[int], seconds: float, rounds: int) -> None:
         print(f"  p99, during / without: {paired_ratio(p99['during'], p99['without'])}")
 
 
-def recovery(adapter: str, megabytes: int, content: str) -> None:
+def recovery(adapter: str, megabytes: int, content: str, *, index: bool) -> None:
     build([adapter])
     with Cluster(adapter, content) as cluster:
         needed_bytes = megabytes * 10**6 * RECOVERY_DISK_FACTOR + MIN_FREE_BYTES
@@ -98,6 +99,10 @@ def recovery(adapter: str, megabytes: int, content: str) -> None:
             cluster.start_member(member, cgroups[member])
 
         rows = cluster.fill(megabytes=megabytes, row_bytes=RECOVERY_ROW_BYTES)
+        if index:
+            start = time.monotonic()
+            cluster.result_of(cluster.start("execute", CREATE_INDEX))
+            print(f"creation of the index: {time.monotonic() - start:.0f} s")
         # Two snapshots per member compact the Raft log, so the third member cannot catch up from the log alone.
         while cluster.log().count("saved snapshot") < 4:
             rows += cluster.send(clients=64, seconds=1, row_bytes=RECOVERY_ROW_BYTES).requests
@@ -215,6 +220,7 @@ def main() -> None:
     command.add_argument("--adapter", choices=[QUORATE_SQLITE, OLD_ADAPTER], default=QUORATE_SQLITE)
     command.add_argument("--megabytes", type=positive, default=5000, help="size of the data")
     command.add_argument("--content", choices=["repeated", "text", "random"], default="repeated", help="row contents")
+    command.add_argument("--index", action="store_true", help="add a secondary index after the rows")
 
     command = commands.add_parser("pauses", help="pauses with a large in-memory state")
     command.set_defaults(run=pauses)

@@ -9,6 +9,8 @@ mod machines;
 mod old_adapter;
 mod shared;
 
+use std::time::Duration;
+
 use anyhow::{Error, Result, bail};
 use quorate::{ClientConfig, ClientOf, ClientPort, Config, SessionLimits};
 use serde_json::json;
@@ -38,6 +40,13 @@ async fn run<S: Texts>(arguments: &[&str]) -> Result<()> {
         ["count", member] => {
             let client = connect::<S>(&[member.parse()?]).await?;
             finish(&json!(row_count_in(client.read(Query::RowCount).await?)?))
+        }
+        ["execute", sql] => {
+            let mut config = ClientConfig::new(MEMBERS.map(client_address));
+            config.request_timeout = STATEMENT_TIMEOUT;
+            let client = config.connect::<S>().await?;
+            let outcome = client.propose(Command::Execute { sql: sql.to_owned() }).await?;
+            finish(&json!(outcome.map_err(Error::msg)?))
         }
         ["send", clients, seconds, row_bytes, rows, content] => {
             let command = insert_command(content, row_bytes.parse()?, rows.parse()?)?;
@@ -100,8 +109,10 @@ fn row_count_in(answer: Outcome<Answer>) -> Result<i64> {
     Ok(count)
 }
 
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(600);
 const USAGE: &str = "usage: quorate-bench-stores quorate-sqlite|old-adapter|memory COMMAND
   member ID                                    run one member
   count ID                                     count the rows on a running member
+  execute SQL                                  execute a statement, which may take minutes
   send CLIENTS SECONDS ROW_BYTES ROWS CONTENT  send commands that each insert ROWS rows
   WORKLOAD CLIENTS SECONDS                     run a workload on three members in this process";
