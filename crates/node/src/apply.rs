@@ -202,6 +202,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             self.machine.observe(event);
         }
         proposers.extend(task.proposers);
+        if let Some(supervisor) = self.machine.supervisor() {
+            supervisor.preview(&task.entries);
+        }
         self.backlog.extend(task.entries);
         let mut answers = Vec::new();
         let restored = task.restore.as_ref().map(|meta| meta.id);

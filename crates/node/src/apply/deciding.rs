@@ -133,7 +133,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
 
     /// Commits the store, so that undoing the next attempt does not repeat the earlier commands.
     pub(super) fn finish_undo(&mut self) -> Result<(), ApplyFailure> {
+        // Health attributes the whole wait to the current command.
+        let finished = self.finish_entry();
         self.current.end();
-        self.finish_entry()
+        finished
     }
 }

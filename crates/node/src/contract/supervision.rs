@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_raft::{EntryId, Index, NodeId};
+use quorate_raft::{Entry, EntryId, Index, NodeId};
 
 use super::{ApplyError, Checkpoint, CommandId, Machine};
 
@@ -53,6 +53,9 @@ pub trait Supervise {
 
     /// True while the members have not decided whether to complete or cancel a long write in the next entry.
     fn awaits_decision(&self) -> bool;
+
+    /// Shows it a batch of committed entries before the first of them is applied.
+    fn preview(&mut self, entries: &[Entry]);
 
     /// Examines an entry of the supervisor's own that follows the undecided one. Call it in log order, until the
     /// decision is found.

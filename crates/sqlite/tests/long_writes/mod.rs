@@ -142,6 +142,26 @@ fn member_that_was_rolled_back_to_an_older_release_is_waited_for() {
 }
 
 #[test]
+fn member_that_has_forgotten_the_limit_follows_the_decision() {
+    let mut cluster = Cluster::new(&[USUAL]);
+    let write = cluster.propose(Command::Writes(vec![Work::Count(TOO_LONG)]));
+    cluster.receive(NodeId(1), usize::MAX);
+    // The log ends with the decision.
+    cluster.tick_and_append(NodeId(1));
+    cluster.tick_and_append(NodeId(1));
+
+    // Like release 0.2.2, this member takes no notice of the entry that enables the limit.
+    let mut log = cluster.log.clone();
+    for entry in log.iter_mut().filter(|entry| entry.id.index < write) {
+        entry.payload = Payload::Command(Typed::<Counter>::encode(Command::Writes(Vec::new())).unwrap());
+    }
+    let members = Arc::new(Configuration::new([NodeId(1), NodeId(2)], []).unwrap());
+    let mut member = Member::new(NodeId(2), USUAL, members);
+    member.receive(&log, usize::MAX).unwrap();
+    assert!(member.responses.borrow()[&write][0].contains("max_write_steps"));
+}
+
+#[test]
 fn command_that_panics_at_its_canceled_write_can_be_skipped() {
     let mut cluster = Cluster::new(&[USUAL]);
     cluster.propose(Command::Expect(Work::EndlessStatement));

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_raft::{EntryId, Index, NodeId};
+use quorate_raft::{Entry, EntryId, Index, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -422,6 +422,10 @@ impl<A: Application> Supervise for Supervisor<A> {
             None => Err(VersionError::NewerRelease.into()),
         };
         applied.map_err(|error| error.at_entry(id))
+    }
+
+    fn preview(&mut self, entries: &[Entry]) {
+        self.preview_long_writes(entries);
     }
 
     fn take_undone(&mut self) -> bool {

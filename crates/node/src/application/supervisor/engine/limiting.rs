@@ -4,11 +4,11 @@
 //! An undone attempt leaves no trace in the replicated state: the store and the application's fields are rebuilt from
 //! the [journal](super::redo), timers are restored, and its published changes never become visible.
 
-use quorate_raft::{EntryId, NodeId};
+use quorate_raft::{Entry, EntryId, NodeId, Payload};
 
 use super::error::EntryError;
 use super::{Application, Supervisor};
-use crate::application::supervisor::entries::Decision;
+use crate::application::supervisor::entries::{Decision, Own};
 use crate::contract::{Difference, Effect, WorkLimit};
 
 impl<A: Application> Supervisor<A> {
@@ -19,7 +19,7 @@ impl<A: Application> Supervisor<A> {
         id: EntryId,
         apply: impl FnOnce(&mut Self) -> Result<T, EntryError>,
     ) -> Result<T, EntryError> {
-        if !self.long_writes.is_enabled() {
+        if !self.long_writes.limits(id.index) {
             return apply(self);
         }
         let Some(start) = self.undo_point().map_err(EntryError::Store)? else {
@@ -43,6 +43,19 @@ impl<A: Application> Supervisor<A> {
         self.undo_all_to(start).map_err(EntryError::Store)?;
         self.long_writes.on_undone(id, stopped_at);
         Err(EntryError::Undecided)
+    }
+
+    pub(super) fn preview_long_writes(&mut self, entries: &[Entry]) {
+        if !self.has_store || self.long_writes.is_enabled() {
+            return;
+        }
+        for entry in entries {
+            if let Payload::Command(command) = &entry.payload
+                && let Some(own) = Own::of_entry(command)
+            {
+                self.long_writes.preview(&own);
+            }
+        }
     }
 
     pub(super) fn apply_decision(&mut self, decision: &Decision) -> Effect {

@@ -43,6 +43,8 @@ pub(super) struct LongWrites {
     unanswered: BTreeSet<Question>,
     /// True if the last attempt was undone, until the applier has asked.
     was_undone: bool,
+    /// The first entry that other members are known to have limited, although this member's limit is not enabled.
+    limited_by_others: Option<Index>,
 }
 
 /// How one attempt must run an entry.
@@ -60,6 +62,7 @@ impl LongWrites {
             undecided: None,
             unanswered: BTreeSet::new(),
             was_undone: false,
+            limited_by_others: None,
         }
     }
 
@@ -77,6 +80,24 @@ impl LongWrites {
 
     #[inline]
     pub(super) fn is_enabled(&self) -> bool {
+        self.memory.is_enabled
+    }
+
+    /// Examines an entry that has yet to be applied, while the limit is not enabled.
+    ///
+    /// A member forgets the limit if it is rolled back to release 0.2.2. After its next upgrade, it would hang in a
+    /// write that the others are canceling. Their reports prove that the log has enabled the limit before that write.
+    pub(super) fn preview(&mut self, own: &Own) {
+        if let Own::Exceeded(Exceeded { question, .. }) | Own::Decision(Decision { question, .. }) = own {
+            let entry = Index(question.entry);
+            self.limited_by_others = Some(self.limited_by_others.map_or(entry, |first| first.min(entry)));
+        }
+    }
+
+    /// Returns true if the entry at `index`, which is the next one, must run within the limit.
+    #[inline]
+    pub(super) fn limits(&mut self, index: Index) -> bool {
+        self.memory.is_enabled |= self.limited_by_others.take_if(|first| *first <= index).is_some();
         self.memory.is_enabled
     }
 
