@@ -192,8 +192,8 @@ pub(crate) fn role(name: &RoleName, permissions: &[Permission]) -> Vec<u8> {
 pub(crate) fn parse_role(value: &[u8]) -> Result<(RoleName, Vec<Permission>), Wrong> {
     let message = authpb::Role::decode(value).map_err(|_| "cannot decode the role record")?;
     let name = RoleName::parse(text(&message.name)?).map_err(|_| "the role record has no name")?;
-    let permissions = message.key_permission.into_iter().map(parse_permission);
-    Ok((name, permissions.collect::<Result<_, _>>()?))
+    let permissions = message.key_permission.into_iter().filter_map(parse_permission);
+    Ok((name, permissions.collect()))
 }
 
 /// Encodes a permission.
@@ -211,20 +211,13 @@ fn permission(permission: &Permission) -> authpb::Permission {
     }
 }
 
-/// Parses a permission. In a range, etcd treats an empty first key as the lowest key.
-fn parse_permission(message: authpb::Permission) -> Result<Permission, Wrong> {
-    let access = match authpb::permission::Type::try_from(message.perm_type) {
-        Ok(authpb::permission::Type::Read) => Access::Read,
-        Ok(authpb::permission::Type::Write) => Access::Write,
-        Ok(authpb::permission::Type::Readwrite) => Access::ReadWrite,
-        Err(_) => return Err("unknown permission type"),
-    };
-    let key = match message.key.is_empty() && !message.range_end.is_empty() {
-        true => Bytes::from_static(b"\0"),
-        false => message.key,
-    };
-    let keys = KeyRange::parse(key, message.range_end).map_err(|_| "a permission has an empty key")?;
-    Ok(Permission { access, keys })
+/// Parses a permission, or returns `None` for one that grants nothing in etcd. Older versions of etcd store any type,
+/// and an empty first key, which they sort after all other keys.
+fn parse_permission(message: authpb::Permission) -> Option<Permission> {
+    Some(Permission {
+        access: Access::from_wire(message.perm_type)?,
+        keys: KeyRange::parse(message.key, message.range_end).ok()?,
+    })
 }
 
 /// Encodes an alarm. The bucket has it as the key, with an empty value.

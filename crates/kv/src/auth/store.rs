@@ -360,11 +360,14 @@ impl AuthStore {
         users: BTreeMap<UserName, User>,
         roles: impl Iterator<Item = (RoleName, Vec<Permission>)>,
     ) -> Self {
+        // A role from etcd can list a range several times, and then grants the access of all entries.
         let role = |permissions: Vec<Permission>| {
-            let permissions = permissions.into_iter();
-            permissions
-                .map(|permission| (permission.keys, permission.access))
-                .collect()
+            let mut role = Role::new();
+            for Permission { access, keys } in permissions {
+                let granted = role.entry(keys).or_insert(access);
+                *granted = granted.union(access);
+            }
+            role
         };
         let mut store = Self {
             switch: status.switch,

@@ -125,6 +125,12 @@ impl Access {
         }
     }
 
+    /// Returns the access that two permissions for the same keys grant together.
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        if self == other { self } else { Self::ReadWrite }
+    }
+
     pub(crate) fn reads(self) -> bool {
         matches!(self, Self::Read | Self::ReadWrite)
     }
