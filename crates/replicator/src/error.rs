@@ -56,7 +56,39 @@ pub enum Error {
     Failed(String),
 }
 
+/// A server's limit on requests.
+pub(crate) enum Limit {
+    RequestBytes,
+    TxnOps,
+}
+
 impl Error {
+    /// Returns a failure that persists until an operator removes its cause, and that rules out a cutover or rollback.
+    /// The replicator keeps retrying, and the preflight check recognizes the message among the published problems.
+    pub(crate) fn blocked(problem_and_fix: &str) -> Error {
+        Error::Failed(format!("{BLOCKED}: {problem_and_fix}"))
+    }
+
+    /// Returns true for the errors of [`Self::blocked`].
+    pub(crate) fn is_blocked(&self) -> bool {
+        matches!(self, Error::Failed(message) if message.starts_with(BLOCKED))
+    }
+
+    /// Returns the limit because of which a server has rejected the request. The request then had no effect.
+    pub(crate) fn exceeded_limit(&self) -> Option<Limit> {
+        let Error::Request { status, .. } = self else {
+            return None;
+        };
+        // These texts come from the gRPC libraries of etcd and Quorate.
+        let is_message_too_large = ["message larger than max", "message length too large"]
+            .iter()
+            .any(|text| status.message().contains(text));
+        if is_message_too_large || self.is(EtcdError::RequestTooLarge) {
+            return Some(Limit::RequestBytes);
+        }
+        self.is(EtcdError::TooManyOps).then_some(Limit::TxnOps)
+    }
+
     /// Classifies the status of a failed request.
     #[must_use]
     pub fn of_status(side: Side, status: &Status) -> Error {
@@ -120,6 +152,9 @@ fn is_login_failure(message: &str) -> bool {
     let has_auth_prefix = message.starts_with("auth: ") || message.contains("desc = auth: ");
     has_auth_prefix || errors.iter().any(|error| message.contains(error.message()))
 }
+
+/// The beginning of the message of [`Error::blocked`]. Members of different releases exchange it, so it must not change.
+pub(crate) const BLOCKED: &str = "the migration is blocked";
 
 /// The remedy for a replica that replication cannot repair.
 pub(crate) const RESTORE: &str = "recreate the replica cluster from a new snapshot of the cluster that \

@@ -1,16 +1,20 @@
 //! Translates the replicator's commands into requests to etcd.
 
+use super::nesting;
 use super::users::FOLLOWER;
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
+use crate::preflight::limits::max_txn_ops;
 use base64::prelude::*;
+use bytes::Bytes;
 use prost::Message;
+use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::authpb::Permission;
 use quorate_etcd_api::authpb::permission::Type;
 use quorate_etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_etcd_api::etcdserverpb::request_op::Request;
 use quorate_etcd_api::etcdserverpb::*;
-use quorate_kv::{Access, Assign, AuthCommand, Command, Op, Operand, Put, Relation};
+use quorate_kv::{Access, Assign, AuthCommand, Command, Op, Operand, Put, Relation, Txn};
 
 /// A method with its encoded request.
 macro_rules! call {
@@ -28,19 +32,7 @@ pub(crate) async fn apply(etcd: &Cluster, epoch: u64, command: Command) -> Resul
     };
     let etcd = member.as_ref().unwrap_or(etcd);
     let (method, request) = match command {
-        Command::Txn(txn) => {
-            let compare = txn.compares.iter().map(comparison).collect();
-            let success = txn.success.into_iter().map(operation).collect();
-            let failure = Vec::new();
-            call!(
-                "KV/Txn",
-                TxnRequest {
-                    compare,
-                    success,
-                    failure
-                }
-            )
-        }
+        Command::Txn(txn) => return transact(etcd, epoch, txn).await,
         Command::Compact { revision } => {
             let revision = revision.0;
             let physical = false;
@@ -53,9 +45,32 @@ pub(crate) async fn apply(etcd: &Cluster, epoch: u64, command: Command) -> Resul
         Command::Auth(command) => auth_call(command)?,
         _ => unreachable!("the replicator makes no other command"),
     };
+    write(etcd, epoch, (method, request)).await
+}
+
+/// etcd rejects a transaction with too many operations before it has any effect. Only then is its limit looked up.
+async fn transact(etcd: &Cluster, epoch: u64, txn: Txn) -> Result<i64> {
+    let rejection = match write(etcd, epoch, call!("KV/Txn", transaction(&txn))).await {
+        Err(error) if error.is(EtcdError::TooManyOps) => error,
+        outcome => return outcome,
+    };
+    let limit = Box::pin(max_txn_ops(etcd)).await?;
+    let success = nesting::fit(txn.success, limit.try_into().unwrap_or(usize::MAX)).ok_or(rejection)?;
+    write(etcd, epoch, call!("KV/Txn", transaction(&Txn { success, ..txn }))).await
+}
+
+async fn write(etcd: &Cluster, epoch: u64, (method, request): (&str, Vec<u8>)) -> Result<i64> {
     // Every response begins with its header, and this type has nothing else.
     let answer: CompactionResponse = etcd.decode(etcd.write(epoch, method, request).await?)?;
     Ok(answer.header.unwrap_or_default().revision)
+}
+
+fn transaction(txn: &Txn) -> TxnRequest {
+    TxnRequest {
+        compare: txn.compares.iter().map(comparison).collect(),
+        success: txn.success.iter().map(operation).collect(),
+        failure: Vec::new(),
+    }
 }
 
 fn comparison(compare: &quorate_kv::Compare) -> Compare {
@@ -78,19 +93,9 @@ fn comparison(compare: &quorate_kv::Compare) -> Compare {
     }
 }
 
-fn operation(op: Op) -> RequestOp {
+fn operation(op: &Op) -> RequestOp {
     let request = Some(match op {
-        Op::Put(Put {
-            key,
-            value: Assign::Set(value),
-            lease: Assign::Set(lease),
-            ..
-        }) => Request::RequestPut(PutRequest {
-            key,
-            value,
-            lease: lease.map_or(0, |lease| lease.0),
-            ..PutRequest::default()
-        }),
+        Op::Put(put) => Request::RequestPut(put_request(put)),
         Op::DeleteRange(delete) => {
             let (key, range_end) = delete.keys.to_pair();
             Request::RequestDeleteRange(DeleteRangeRequest {
@@ -99,9 +104,27 @@ fn operation(op: Op) -> RequestOp {
                 prev_kv: false,
             })
         }
-        Op::Put(_) | Op::Range(_) | Op::Txn(_) => unreachable!("an event is a whole put or a deletion"),
+        Op::Txn(txn) => Request::RequestTxn(transaction(txn)),
+        Op::Range(_) => unreachable!("an event is a put or a deletion"),
     });
     RequestOp { request }
+}
+
+fn put_request(put: &Put) -> PutRequest {
+    PutRequest {
+        key: put.key.clone(),
+        value: match &put.value {
+            Assign::Set(value) => value.clone(),
+            Assign::Keep => Bytes::new(),
+        },
+        lease: match put.lease {
+            Assign::Set(Some(lease)) => lease.0,
+            Assign::Set(None) | Assign::Keep => 0,
+        },
+        ignore_value: put.value == Assign::Keep,
+        ignore_lease: put.lease == Assign::Keep,
+        prev_kv: false,
+    }
 }
 
 fn auth_call(command: AuthCommand) -> Result<(&'static str, Vec<u8>)> {

@@ -8,6 +8,7 @@ pub(crate) mod etcd;
 mod events;
 pub(crate) mod leases;
 pub(crate) mod load;
+pub(crate) mod nesting;
 pub(crate) mod replay;
 mod revision;
 mod schedule;

@@ -9,10 +9,10 @@
 use super::Progress;
 use super::compare::{check_equal, common_revision};
 use super::events::Events;
-use super::revision::{self, MAX_OPERATIONS};
+use super::revision::{self, Form, MAX_OPERATIONS};
 use super::schedule::MAX_BACKLOG;
 use crate::cluster::{Cluster, MAX_COMMANDS};
-use crate::error::{Error, RESTORE, Result};
+use crate::error::{Error, Limit, RESTORE, Result};
 use futures::FutureExt;
 use prost::Message;
 use quorate_etcd_api::mvccpb::KeyValue;
@@ -195,9 +195,49 @@ impl<'a> Replay<'a> {
             .collect();
         self.grant(&leases).await?;
 
+        let first = self.verified;
+        let is_oversized = encoded_bytes(&self.queue[0]) > MAX_PLAIN_BYTES;
+        if is_oversized {
+            self.write_compact().await?;
+        } else if let Err(error) = self.write(count, Form::Plain).await {
+            if error.exceeded_limit().is_none() {
+                return Err(error);
+            }
+            // etcd has applied the revisions before the rejected one.
+            self.verify_replica().await?;
+            self.write_compact().await?;
+        }
+
+        let mut progress = self.progress.borrow_mut();
+        progress.applied += self.verified.abs_diff(first);
+        progress.busy += started.elapsed();
+        Ok(())
+    }
+
+    /// Writes the next revision in its smallest form. If the replica rejects that too, only an operator can help.
+    async fn write_compact(&mut self) -> Result<()> {
+        self.receive().await?;
+        let Err(error) = Box::pin(self.write(1, Form::Compact)).await else {
+            return Ok(());
+        };
+        let (flag, sufficient) = match error.exceeded_limit() {
+            None => return Err(error),
+            Some(Limit::RequestBytes) => ("--max-request-bytes", sufficient_bytes(&self.queue[0])),
+            Some(Limit::TxnOps) => ("--max-txn-ops", MAX_OPERATIONS),
+        };
+        Err(Error::blocked(&format!(
+            "revision {} exceeds the {flag} of {}; restart that cluster's members one at a time with \
+             {flag}={sufficient} or more",
+            self.verified + 1,
+            self.replica
+        )))
+    }
+
+    /// Writes and verifies the first `count` queued revisions.
+    async fn write(&mut self, count: usize, form: Form) -> Result<()> {
         let mut commands = Vec::new();
         for changes in self.queue.range(..count) {
-            let command = revision::command(self.replica, changes).await?;
+            let command = revision::command(self.replica, changes, form).await?;
             if let Command::LeaseRevoke { id, .. } = &command {
                 self.replica_leases.remove(id);
             }
@@ -209,12 +249,7 @@ impl<'a> Replay<'a> {
             .await?;
         self.check_revision(revision, self.verified + count as i64)?;
         self.progress.borrow_mut().replica_revision = revision;
-        self.verify_through(revision).await?;
-
-        let mut progress = self.progress.borrow_mut();
-        progress.applied += count as u64;
-        progress.busy += started.elapsed();
-        Ok(())
+        self.verify_through(revision).await
     }
 
     /// Queues revisions that have already arrived. Returns the number of revisions to write together.
@@ -228,8 +263,7 @@ impl<'a> Replay<'a> {
                 }
             }
             let changes = &self.queue[count];
-            // The guard contains the first key twice.
-            bytes += changes.iter().map(Message::encoded_len).sum::<usize>() + 2 * changes[0].key.len();
+            bytes += encoded_bytes(changes);
             // A large revision goes alone: its command depends on the replica's keys, and may revoke a lease.
             if changes.len() > MAX_OPERATIONS || bytes > BATCH_BYTES {
                 return Ok(count.max(1));
@@ -268,6 +302,16 @@ struct Listing {
     next_listing: Instant,
 }
 
+/// Estimates the size of a revision's plain command. The guard contains the first key twice.
+fn encoded_bytes(changes: &[KeyValue]) -> usize {
+    changes.iter().map(Message::encoded_len).sum::<usize>() + 2 * changes[0].key.len()
+}
+
+/// A request limit that admits the revision, with room for the framing of each operation and for the request's header.
+fn sufficient_bytes(changes: &[KeyValue]) -> usize {
+    (encoded_bytes(changes) + 16 * changes.len() + 4096).next_multiple_of(1 << 16)
+}
+
 /// Returns the replica's revision, if the source still has all later ones.
 pub(crate) async fn resumable_revision(source: &Cluster, replica: &Cluster) -> Result<i64> {
     // The source is read first, because both can advance meanwhile.
@@ -285,6 +329,8 @@ pub(crate) async fn resumable_revision(source: &Cluster, replica: &Cluster) -> R
 
 const ROUND: Duration = Duration::from_secs(1);
 const BATCH_BYTES: usize = 1 << 20;
+/// By default, servers reject a larger request without reading it, so sending one would be wasted.
+const MAX_PLAIN_BYTES: usize = 2 << 20;
 /// etcd takes one request per revision, so a larger batch would only delay the progress report.
 const ETCD_BATCH_REVISIONS: usize = 64;
 const LISTING_PAUSE_FACTOR: u32 = 100;

@@ -59,6 +59,9 @@ pub enum Kind {
     /// Replication or verification makes no progress.
     #[display("stalled")]
     Stalled,
+    /// The source has data that the replica cannot store until the operator intervenes.
+    #[display("blocked")]
+    Blocked,
     /// The replica lags, or the replicator reports a problem.
     #[display("replication")]
     Replication,
@@ -101,7 +104,7 @@ pub enum Kind {
     /// Quorate's TLS configuration may not suit every client.
     #[display("tls-risk")]
     TlsRisk,
-    /// Quorate would reject requests that etcd accepts.
+    /// One cluster would reject writes that the other accepts.
     #[display("request-limit")]
     RequestLimit,
     /// The request limits differ in a way that does not block a cutover.
@@ -149,7 +152,7 @@ impl Kind {
             | Kind::ReplicatorStopped
             | Kind::ProxyUnavailable
             | Kind::CannotAbandon => true,
-            Kind::ClusterUnreachable(Side::Old) | Kind::Alarm(Side::Old) | Kind::Diverged => {
+            Kind::ClusterUnreachable(Side::Old) | Kind::Alarm(Side::Old) | Kind::Diverged | Kind::Blocked => {
                 operation != Operation::Failover
             }
             // During a rollback, the drain detects a write that has bypassed the proxies.

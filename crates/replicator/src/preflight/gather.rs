@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::facts::{ClusterFacts, Destination, Facts, Limits, MemberFacts, Outage, ProxyFacts, Replication};
 use super::limits::{max_request_bytes, max_txn_ops};
 use super::probe::{DEADLINE, Prober, observe};
+use crate::error::BLOCKED;
 use crate::{Cluster, Error, Pair, unix_time};
 
 /// Observes everything except the replicator, which it assumes to be running.
@@ -65,27 +66,37 @@ pub(super) async fn facts(pair: &Pair, pairing: &Pairing, to: Side) -> Facts {
     }
 }
 
-/// Waits for a heartbeat. For a cutover, also waits until the replicator has verified etcd's current revision.
-pub(super) async fn replication(pair: &Pair, first: &Pairing, to: Side) -> Replication {
+/// Waits for a heartbeat, and until the replicator has verified the source's current revision. Also returns the
+/// replicator's problems at the end of that wait, which include any revision that it cannot replicate.
+pub(super) async fn replication(pair: &Pair, first: &Pairing, to: Side) -> (Replication, Vec<String>) {
     let is_diverged = first.takeover.as_ref().is_some_and(|it| it.is_diverged);
-    let goal = if to == Side::New && !first.is_incomplete() && !is_diverged {
-        // An unreachable etcd has its own finding.
-        Some(observe(pair.old.revision()).await.unwrap_or(first.equal_revision))
-    } else {
+    let (source, _) = pair.source_and_replica(to.other());
+    let goal = if first.is_incomplete() || is_diverged {
         None
+    } else {
+        // An unreachable source has its own finding.
+        let revision = observe(source.revision()).await.unwrap_or(first.equal_revision);
+        Some(match to {
+            Side::New => revision,
+            Side::Old => revision.min(first.equal_revision + ROLLBACK_LOOKAHEAD),
+        })
     };
-    let mut state = Replication::Stopped;
+    let mut latest = first.clone();
     let watch = async {
-        while state != Replication::Running {
+        // The cause of a reported problem may just have been removed.
+        let is_blocked = |pairing: &Pairing| pairing.problems.iter().any(|it| it.starts_with(BLOCKED));
+        while Replication::between(first, &latest, goal) != Replication::Running || is_blocked(&latest) {
             sleep(POLL_INTERVAL).await;
-            if let Ok(latest) = pair.new.pairing().await {
-                state = Replication::between(first, &latest, goal);
+            if let Ok(pairing) = pair.new.pairing().await {
+                latest = pairing;
             }
         }
     };
     // After a timeout, the last observation is the result.
     let _ = timeout(DEADLINE, watch).await;
-    state
+    // A rollback throttles the clients until etcd has caught up, so it tolerates any lag.
+    let goal = goal.filter(|_| to == Side::New);
+    (Replication::between(first, &latest, goal), latest.problems)
 }
 
 async fn cluster(cluster: &Cluster, to: Side) -> Result<ClusterFacts, Outage> {
@@ -173,3 +184,5 @@ async fn find_quorate_member(prober: &Prober<'_>, proxies: &[ProxyFacts], member
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A rollback can be urgent, so its check waits for at most this many revisions of a large backlog.
+const ROLLBACK_LOOKAHEAD: i64 = 1000;

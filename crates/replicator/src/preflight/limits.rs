@@ -16,7 +16,7 @@ use crate::cluster::last_where;
 use crate::{Cluster, Error, Result, Service};
 
 /// Returns the value of `--max-txn-ops`.
-pub(super) async fn max_txn_ops(cluster: &Cluster) -> Result<u64> {
+pub(crate) async fn max_txn_ops(cluster: &Cluster) -> Result<u64> {
     // A server counts the comparisons before it notices that they have no key.
     let is_allowed = async |count: i64| {
         let request = TxnRequest {

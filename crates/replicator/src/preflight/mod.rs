@@ -10,7 +10,7 @@ mod facts;
 mod findings;
 mod gather;
 mod judge;
-mod limits;
+pub(crate) mod limits;
 mod metrics;
 mod probe;
 
@@ -34,9 +34,14 @@ pub struct Request {
 /// Checks a request before it is stored.
 pub async fn preview(pair: &Pair, pairing: &Pairing, request: &Request) -> Findings {
     let replication = gather::replication(pair, pairing, request.to);
-    let (mut facts, replication) = tokio::join!(gather::facts(pair, pairing, request.to), replication);
+    let (mut facts, (replication, problems)) =
+        tokio::join!(gather::facts(pair, pairing, request.to), replication);
     facts.replication = replication;
-    judge::judge(&facts, pairing, request)
+    let pairing = Pairing {
+        problems,
+        ..pairing.clone()
+    };
+    judge::judge(&facts, &pairing, request)
 }
 
 /// Checks the request that is stored in `pairing`. The caller is the replicator, which verifies the data itself.

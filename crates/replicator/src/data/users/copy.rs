@@ -1,10 +1,10 @@
 //! Copies the source's users to the replica.
 
-use super::Users;
 use super::read::ChangeMarker;
+use super::{ROOT, Users, user_name};
 use crate::data::Replication;
 use crate::{Cluster, Error, Result};
-use quorate_kv::BackupHead;
+use quorate_kv::{AuthCommand, BackupHead, Command};
 use quorate_migration::Side;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -60,7 +60,8 @@ impl Replication<'_> {
     pub(crate) async fn load_users(&self, head: &BackupHead) -> Result<()> {
         let (source, replica) = self.source_and_replica();
         let mut wanted = Users::of_snapshot(head);
-        self.change_users(&replica.users().await?, &wanted).await?;
+        self.change_users(&replica.users().await?, &wanted.without_missing_roles())
+            .await?;
         // Remembering the hashes saves another snapshot, but the load must not depend on the source.
         if let Ok(status) = source.auth_status().await {
             // etcd 3.4 has a revision in its snapshot, but never reports one to compare it with.
@@ -107,6 +108,7 @@ impl Replication<'_> {
     async fn goal(&self, wanted: &Users, found: &Users) -> Result<Users> {
         let (_, replica) = self.source_and_replica();
         wanted.check_names()?;
+        let wanted = wanted.without_missing_roles();
         let mut goal = match self.fence_owner {
             Some(id) if replica.is_etcd().await? => wanted.closed(id),
             Some(_) | None => wanted.clone(),
@@ -129,17 +131,39 @@ impl Replication<'_> {
 
     async fn change_users(&self, found: &Users, goal: &Users) -> Result<()> {
         let (_, replica) = self.source_and_replica();
-        let changes = found.changes(goal);
-        if changes.is_empty() {
+        if found.changes(goal).is_empty() {
             return Ok(());
         }
+        let mut changed = self.write_users(found, goal).await?;
+        let deletions = deletions_for_passwords(&changed, goal);
+        if !deletions.is_empty() {
+            replica.apply(self.epoch(), None, &deletions).await?;
+            changed = self.write_users(&self.read_users(replica).await?, goal).await?;
+        }
+        match changed.changes(goal).first() {
+            Some(change) => Err(Error::Failed(format!(
+                "the replicated user or role change {change:?} had no effect on {replica}; delete the \
+                 affected user or role from that cluster"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Sends the difference to the replica, and returns the users that it has afterward.
+    async fn write_users(&self, found: &Users, goal: &Users) -> Result<Users> {
+        let (_, replica) = self.source_and_replica();
+        let mut changes = Vec::new();
+        if replica.is_etcd().await? {
+            changes = found.revocations_before_regrant(goal);
+        }
+        changes.extend(found.changes(goal));
         self.pair.info(&format!(
             "replicating {} user and role changes to {replica}",
             changes.len()
         ));
         replica.apply(self.epoch(), None, &changes).await?;
 
-        // etcd silently ignores a new password for a user who was created without one. Quorate stores every hash.
+        // Quorate stores every hash, but etcd may not.
         let mut changed = if replica.is_etcd().await? {
             self.read_users(replica).await?
         } else {
@@ -153,14 +177,27 @@ impl Replication<'_> {
             changed.hashes.entry(name.clone()).or_insert_with(|| hash.clone());
         }
         replica.known_users.replace(Some(changed.clone()));
-        match changed.changes(goal).first() {
-            Some(change) => Err(Error::Failed(format!(
-                "the replicated user or role change {change:?} had no effect on {replica}; delete the \
-                 affected user or role from that cluster"
-            ))),
-            None => Ok(()),
-        }
+        Ok(changed)
     }
+}
+
+/// etcd silently ignores a new password for a user who was created without one, so that user must be created again.
+/// A user with the root role is kept, because the replicator may be connected as that user.
+fn deletions_for_passwords(changed: &Users, goal: &Users) -> Vec<Command> {
+    let is_replaceable = |name: &&String| {
+        changed
+            .users
+            .get(*name)
+            .is_some_and(|roles| !roles.contains(ROOT))
+    };
+    let names = changed.other_passwords(goal).into_iter().filter(is_replaceable);
+    names
+        .map(|name| {
+            Command::Auth(AuthCommand::UserDelete {
+                user: user_name(name),
+            })
+        })
+        .collect()
 }
 
 /// Adapts `goal` to etcd 3.4, which has the users `found`. Returns what the operator must do after a rollback.

@@ -115,7 +115,7 @@ impl Users {
         if *self == self.opened() {
             return Ok(());
         }
-        Err(Error::Failed(format!(
+        Err(Error::blocked(&format!(
             "the user name {FOLLOWER} and the role names {FOLLOWER}* and {SUSPENDED}* are reserved for \
              live migration; delete any such users and roles from the writable cluster"
         )))
@@ -133,6 +133,28 @@ impl Users {
         }
         commands.extend(self.removals(goal));
         commands.into_iter().map(Command::Auth).collect()
+    }
+
+    /// Returns the commands that etcd needs before [`Self::changes`]. If a role has several ranges with the same first
+    /// key, a grant can add a second permission for a range instead of replacing the first.
+    fn revocations_before_regrant(&self, goal: &Users) -> Vec<Command> {
+        self.permissions()
+            .filter(|(role, keys, access)| goal.access(role, keys).is_some_and(|wanted| wanted != *access))
+            .map(|(role, keys, _)| AuthCommand::RoleRevokePermission {
+                role: role_name(role),
+                keys,
+            })
+            .map(Command::Auth)
+            .collect()
+    }
+
+    /// The same users without grants of roles that do not exist. Old versions of etcd left such grants behind.
+    fn without_missing_roles(&self) -> Users {
+        let mut cleaned = self.clone();
+        for roles in cleaned.users.values_mut() {
+            roles.retain(|role| role == ROOT || self.roles.contains_key(role));
+        }
+        cleaned
     }
 
     fn additions(&self, goal: &Users) -> Vec<AuthCommand> {
@@ -195,8 +217,8 @@ impl Users {
             });
         }
         for role in only_in(&self.roles, &goal.roles) {
-            // etcd keeps the root role while authentication is enabled. It works the same whether or not it is listed.
-            if role != ROOT || !goal.is_enabled {
+            // The root role works the same whether or not it is listed, but deleting it would revoke it from its users.
+            if role != ROOT || !goal.users.values().any(|roles| roles.contains(ROOT)) {
                 commands.push(AuthCommand::RoleDelete {
                     role: role_name(role),
                 });
@@ -245,13 +267,18 @@ fn only_in<'a, T>(
     one.keys().filter(|name| !other.contains_key(*name))
 }
 
-/// Omits empty ranges, and the permissions of root, which versions of etcd list differently.
+/// Omits empty ranges, and the permissions of root, which versions of etcd list differently. etcd can list a range
+/// several times, and then grants the access of all entries.
 fn effective_permissions(
     role: &str,
     permissions: impl Iterator<Item = Permission>,
 ) -> BTreeMap<KeyRange, Access> {
-    let effective = permissions.filter(|it| role != ROOT && !it.keys.is_empty());
-    effective.map(|it| (it.keys, it.access)).collect()
+    let mut effective = BTreeMap::new();
+    for Permission { access, keys } in permissions.filter(|it| role != ROOT && !it.keys.is_empty()) {
+        let granted = effective.entry(keys).or_insert(access);
+        *granted = granted.union(access);
+    }
+    effective
 }
 
 fn user_name(name: &str) -> UserName {
@@ -279,6 +306,16 @@ mod tests {
             roles: roles.into_iter().map(|role| (role, BTreeMap::new())).collect(),
             ..Users::default()
         }
+    }
+
+    #[test]
+    fn only_root_may_be_granted_without_existing() {
+        let mut users = two_users_with(&["missing", "r", ROOT], 10);
+        users.roles.retain(|role, _| role == "r");
+        assert_eq!(
+            users.without_missing_roles().users,
+            two_users_with(&["r", ROOT], 10).users
+        );
     }
 
     #[test]

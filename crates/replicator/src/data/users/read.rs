@@ -2,7 +2,8 @@
 
 use super::{FOLLOWER, SUSPENDED, Users, effective_permissions};
 use crate::cluster::Version;
-use crate::{Cluster, Pair, Result};
+use crate::{Cluster, Error, Pair, Result};
+use prost::Message;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::auth_client::AuthClient;
 use quorate_etcd_api::etcdserverpb::{
@@ -57,7 +58,7 @@ impl Cluster {
             is_enabled,
             ..Users::default()
         };
-        let listed: AuthUserListResponse = self.call("Auth/UserList", &()).await?;
+        let listed: AuthUserListResponse = self.call_for_names("Auth/UserList").await?;
         for name in non_empty(listed.users) {
             let user: AuthUserGetResponse = self.call("Auth/UserGet", &name).await?;
             read.users.insert(name, non_empty(user.roles).collect());
@@ -111,8 +112,17 @@ impl Cluster {
     }
 
     async fn roles(&self) -> Result<Vec<String>> {
-        let listed: AuthRoleListResponse = self.call("Auth/RoleList", &()).await?;
+        let listed: AuthRoleListResponse = self.call_for_names("Auth/RoleList").await?;
         Ok(listed.roles)
+    }
+
+    /// etcd accepts any bytes as a name, which is the only reason why its response could not be decoded.
+    async fn call_for_names<A: Message + Default>(&self, method: &str) -> Result<A> {
+        A::decode(self.call_encoded(method, Vec::new()).await?).map_err(|_| {
+            Error::blocked(&format!(
+                "{self} has a user or role whose name is not valid UTF-8; replace it with one that has another name"
+            ))
+        })
     }
 
     async fn permissions(&self, role: String) -> Result<BTreeMap<KeyRange, Access>> {
@@ -120,7 +130,8 @@ impl Cluster {
         let permissions = listed.perm.into_iter().filter_map(|permission| {
             Some(Permission {
                 access: Access::from_wire(permission.perm_type)?,
-                keys: KeyRange::parse_watch(permission.key, permission.range_end),
+                // etcd sorts the empty key after all others, so a permission that begins with it grants nothing.
+                keys: KeyRange::parse(permission.key, permission.range_end).ok()?,
             })
         });
         Ok(effective_permissions(&role, permissions))

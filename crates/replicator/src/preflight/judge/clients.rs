@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use quorate_tls::ServerProfile;
 
 use super::Judge;
+use crate::data::nesting::AMPLE_LIMIT;
 use crate::preflight::cluster_name;
 use crate::preflight::facts::{EndpointFacts, EtcdFacts, Observed, ProxyAnswer, Transport};
 use crate::preflight::findings::{Kind, Operation};
@@ -82,13 +83,21 @@ impl Judge<'_> {
                 &old.request_bytes,
                 &new.request_bytes,
                 HIGHEST_REQUEST_LIMIT,
+                u64::MAX,
             );
-            self.request_limit("--max-txn-ops", &old.txn_ops, &new.txn_ops, u64::MAX);
+            self.request_limit("--max-txn-ops", &old.txn_ops, &new.txn_ops, u64::MAX, AMPLE_LIMIT);
         }
     }
 
-    /// `highest` is the highest value that Quorate supports.
-    fn request_limit(&mut self, flag: &str, old: &Observed<u64>, new: &Observed<u64>, highest: u64) {
+    /// `highest` is the highest value that Quorate supports. From `ample` on, etcd can store whatever Quorate accepts.
+    fn request_limit(
+        &mut self,
+        flag: &str,
+        old: &Observed<u64>,
+        new: &Observed<u64>,
+        highest: u64,
+        ample: u64,
+    ) {
         let (old, new) = match (old, new) {
             (Ok(old), Ok(new)) => (*old, *new),
             (Err(reason), _) | (_, Err(reason)) => {
@@ -113,12 +122,11 @@ impl Judge<'_> {
                 format!("{difference}, which supports no higher value"),
                 "make sure that no client sends larger requests",
             );
-        } else if new > old {
-            // The existing clients stay within etcd's limit.
+        } else if new > old && old < ample {
             self.report(
-                Kind::RequestLimitRisk,
+                Kind::RequestLimit,
                 format!("{difference}, so a write that only Quorate accepts would block a rollback"),
-                "use the same value in both clusters until the migration is finished",
+                format!("restart every Quorate member with {flag}={old}, and raise it after the migration"),
             );
         }
     }

@@ -10,6 +10,7 @@ use quorate_migration::{Pairing, Side, Takeover};
 use super::facts::{ClusterFacts, Facts, Outage, Replication};
 use super::findings::{Finding, Findings, Kind, Operation};
 use super::{Request, cluster_name, name_clusters};
+use crate::error::BLOCKED;
 
 pub(super) fn judge(facts: &Facts, pairing: &Pairing, request: &Request) -> Findings {
     let is_etcd_lost = matches!(facts.old, Err(Outage::Unreachable(_)));
@@ -169,9 +170,14 @@ impl<'a> Judge<'a> {
                 "wait until `quorate status` shows a small lag, or the cutover may time out",
             ),
         }
-        // These may be outdated or concern an abandoned proxy. One that matters also stalls the verification.
         for problem in &self.pairing.problems {
-            self.relay(Kind::Replication, "the replicator reports", problem);
+            // The other problems may be outdated, or concern an abandoned proxy.
+            let kind = if problem.starts_with(BLOCKED) {
+                Kind::Blocked
+            } else {
+                Kind::Replication
+            };
+            self.relay(kind, "the replicator reports", problem);
         }
     }
 

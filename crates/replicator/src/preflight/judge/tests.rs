@@ -76,6 +76,10 @@ fn other_problems_block_only_a_cutover() {
         (Kind::RequestLimit, |it| {
             limits(it.quorate()).request_bytes = Ok(1000)
         }),
+        (Kind::RequestLimit, |it| {
+            limits(it.etcd()).request_bytes = Ok(1000)
+        }),
+        (Kind::RequestLimit, |it| limits(it.etcd()).txn_ops = Ok(8)),
         (Kind::V2InUse, |it| it.metrics().has_v2_requests = true),
     ];
     for (kind, change) in cases {
@@ -120,6 +124,22 @@ fn a_missing_name_causes_exactly_one_error() {
 }
 
 #[test]
+fn blocked_replication_prevents_both_a_cutover_and_a_rollback() {
+    for to in [Side::New, Side::Old] {
+        let scenario = Scenario::with(to, |it| {
+            it.pairing.problems = vec![crate::Error::blocked("problem; fix").to_string()];
+        });
+        assert_eq!(scenario.errors(), [Kind::Blocked]);
+    }
+}
+
+#[test]
+fn a_higher_operation_limit_in_quorate_is_harmless() {
+    let scenario = Scenario::with(Side::New, |it| limits(it.quorate()).txn_ops = Ok(10_000));
+    assert_eq!(scenario.kinds(), []);
+}
+
+#[test]
 fn relayed_problems_name_etcd_and_quorate() {
     let mut scenario = Scenario::new(Side::New);
     scenario.pairing.problems = vec!["the old cluster is ahead; check the new cluster".to_owned()];
@@ -142,9 +162,6 @@ fn risks_and_skipped_checks_are_warnings() {
             it.proxy().inspection.cannot_check = Some(reason())
         }),
         (Kind::Unchecked, |it| limits(it.etcd()).txn_ops = Err(reason())),
-        (Kind::RequestLimitRisk, |it| {
-            limits(it.quorate()).txn_ops = Ok(129)
-        }),
         (Kind::RequestLimitRisk, |it| {
             limits(it.etcd()).request_bytes = Ok(32 << 20)
         }),
