@@ -112,7 +112,9 @@ impl Driver<'_> {
             // Each attempt can download a whole snapshot.
             sleep(SELDOM * failures.min(60)).await;
             let outcome = self.copy_users().await;
-            failures = if outcome.is_ok() { 0 } else { failures + 1 };
+            // The preflight check fails while a blocking problem is reported, so its removal must be noticed soon.
+            let backs_off = outcome.as_ref().is_err_and(|error| !error.is_blocked());
+            failures = if backs_off { failures + 1 } else { 0 };
             outcome
         };
         let history = async || data.verify_and_compact().await;
