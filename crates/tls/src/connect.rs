@@ -32,7 +32,7 @@ pub enum Trust {
     Anyone,
 }
 
-/// Makes TLS connections.
+/// Makes TLS connections. Each handshake uses the certificate, key and CA bundle that the files contain at that time.
 pub struct Connector(Arc<Reloaded<Connecting>>);
 
 /// The settings for new connections, made from the files.
@@ -92,7 +92,7 @@ impl Connector {
     }
 
     /// Creates a connector to the members that share the cluster secret in `secret_file`, whatever their addresses.
-    /// It issues its own certificate, which [`Self::keep_fresh`] renews.
+    /// It issues its own certificate, and renews it.
     ///
     /// # Errors
     /// If the file cannot be read, or contains no intact secret.
@@ -110,7 +110,20 @@ impl Connector {
         credentials: &PemCredentials,
         protocols: &[&[u8]],
     ) -> Result<Connector, TlsError> {
-        let files = Files::derived_from(origin, Source::Memory(credentials.clone()), Policy::default());
+        let credentials = credentials.clone();
+        Connector::from_supplier(origin, move || Ok(credentials.clone()), protocols)
+    }
+
+    /// As [`Self::from_pem`], for credentials that can change. `supply` is called before each handshake, and may block.
+    ///
+    /// # Errors
+    /// If the first call of `supply` fails, or as [`Self::from_pem`].
+    pub fn from_supplier(
+        origin: &Path,
+        supply: impl Fn() -> Result<PemCredentials, TlsError> + Send + Sync + 'static,
+        protocols: &[&[u8]],
+    ) -> Result<Connector, TlsError> {
+        let files = Files::derived_from(origin, Source::Supplied(Box::new(supply)), Policy::default());
         Connector::from_files(files, protocols)
     }
 
@@ -138,6 +151,9 @@ impl Connector {
     }
 
     /// As [`Self::refresh`], every second and without blocking. Never returns.
+    ///
+    /// New connections do not need this. It lets a [`CertificateWatch`] and [`Self::validity`] follow the files while
+    /// no connection is made.
     pub async fn keep_fresh(&self) {
         Arc::clone(&self.0).keep_fresh().await;
     }
@@ -162,7 +178,7 @@ impl Connector {
         stream: TcpStream,
         timeout: Duration,
     ) -> Result<Stream, HandshakeError> {
-        let connector = TlsConnector::from(Arc::clone(&self.0.current().config));
+        let connector = TlsConnector::from(Arc::clone(&self.0.fresh().await.config));
         let handshake = time::timeout(timeout, connector.connect(self.expected_name(host)?, stream)).await;
         let stream = handshake.map_err(|_elapsed| HandshakeError::TimedOut)??;
         Ok(Stream::Tls(Box::new(stream.into())))
@@ -196,6 +212,7 @@ impl Connector {
         host: &str,
         mut stream: std::net::TcpStream,
     ) -> Result<BlockingStream, HandshakeError> {
+        self.0.refresh_unless_polled();
         let connection =
             ClientConnection::new(Arc::clone(&self.0.current().config), self.expected_name(host)?);
         let mut connection = connection.map_err(HandshakeError::Failed)?;
@@ -214,6 +231,7 @@ impl Connector {
     }
 
     pub(crate) fn client_certificate(&self) -> Arc<dyn ResolvesClientCert> {
+        self.0.refresh_unless_polled();
         Arc::clone(&self.0.current().config.client_auth_cert_resolver)
     }
 }

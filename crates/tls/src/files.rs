@@ -130,10 +130,11 @@ pub(crate) struct Files {
 }
 
 /// The origin of the certificate, key and CA bundle. Except with `Disk`, their paths appear only in messages.
-#[derive(Debug)]
+#[derive(derive_more::Debug)]
 pub(crate) enum Source {
     Disk,
-    Memory(PemCredentials),
+    #[debug("Supplied")]
+    Supplied(Box<dyn Fn() -> Result<PemCredentials, TlsError> + Send + Sync>),
     Secret(Renewal),
 }
 
@@ -175,14 +176,14 @@ impl Files {
     pub(crate) fn secret(&self) -> Option<&SecretFile> {
         match &self.source {
             Source::Secret(renewal) => Some(&renewal.file),
-            Source::Disk | Source::Memory(_) => None,
+            Source::Disk | Source::Supplied(_) => None,
         }
     }
 
     pub(crate) fn read(&self) -> Result<Contents, TlsError> {
         let credentials = match &self.source {
             Source::Disk => return self.read_from_disk(),
-            Source::Memory(credentials) => credentials.clone(),
+            Source::Supplied(supply) => supply()?,
             Source::Secret(renewal) => renewal.credentials(SystemTime::now())?,
         };
         Ok(Contents {
@@ -203,19 +204,25 @@ impl Files {
         })
     }
 
+    /// True if one of the paths leads to a pipe or a device, which can be read only once.
+    pub(crate) fn has_pipe(&self) -> bool {
+        let is_pipe = |path: &PathBuf| path.metadata().is_ok_and(|it| !it.is_file() && !it.is_dir());
+        self.paths().any(is_pipe)
+    }
+
     /// The names of the files, for log lines.
     pub(crate) fn names(&self) -> String {
+        let mut names: Vec<String> = self.paths().map(|file| file.display().to_string()).collect();
+        names.dedup();
+        names.join(", ")
+    }
+
+    fn paths(&self) -> impl Iterator<Item = &PathBuf> {
         let pair = self
             .pair
             .iter()
             .flat_map(|pair| [&pair.cert_file, &pair.key_file]);
-        let mut names: Vec<String> = pair
-            .chain(&self.authorities)
-            .chain(&self.terms.revoked_file)
-            .map(|file| file.display().to_string())
-            .collect();
-        names.dedup();
-        names.join(", ")
+        pair.chain(&self.authorities).chain(&self.terms.revoked_file)
     }
 
     /// The certificates that this end shows, if there are any.

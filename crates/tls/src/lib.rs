@@ -1,9 +1,9 @@
 //! TLS for Quorate: certificates, keys and trust from files, and the handshakes made with them.
 //!
 //! - [`Acceptor`] is the listening end, [`Connector`] the dialing one. Both use TLS 1.2 and 1.3 only.
-//! - Files are checked when an end is opened, and every error names its file. [`Acceptor::keep_fresh`] and
-//!   [`Connector::keep_fresh`] read them again. Valid changes apply to later handshakes; invalid ones are logged, and
-//!   the previous contents stay in use.
+//! - Files are checked when an end is opened, and every error names its file. A [`Connector`] reads them again for each
+//!   handshake, and an [`Acceptor`] in [`Acceptor::keep_fresh`]. Valid changes apply to later handshakes; invalid ones
+//!   are logged, and the previous contents stay in use.
 //! - Instead of reading certificates, an end can issue and renew its own from a [`ClusterSecret`].
 //! - An open connection can be checked against changed files by its [`CertificateWatch`].
 //! - No session is resumed: a resumed session would skip the checks of the certificate.

@@ -27,6 +27,8 @@ pub(crate) struct Reloaded<T> {
     /// The logged problem with the files, until they are valid again.
     problem: RwLock<Option<String>>,
     changes: watch::Sender<()>,
+    /// Each running [`Self::keep_fresh`] holds a clone.
+    pollers: Arc<()>,
 }
 
 /// Makes the settings from the files, offering the given protocols.
@@ -58,6 +60,7 @@ impl<T> Reloaded<T> {
             }),
             problem: RwLock::new(None),
             changes: watch::Sender::new(()),
+            pollers: Arc::new(()),
         })
     }
 
@@ -82,6 +85,18 @@ impl<T> Reloaded<T> {
     /// Changes whenever new settings are in use.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
+    }
+
+    /// Reads the files again for a handshake, unless [`Self::keep_fresh`] already follows them.
+    pub(crate) fn refresh_unless_polled(&self) {
+        // A pipe has no second contents, and opening it again could block forever.
+        if !self.is_polled() && !self.files.has_pipe() {
+            self.refresh();
+        }
+    }
+
+    fn is_polled(&self) -> bool {
+        Arc::strong_count(&self.pollers) > 1
     }
 
     /// Reads the files again, and makes new settings if they have changed and are valid. True if it did.
@@ -129,8 +144,19 @@ impl<T> Reloaded<T> {
 }
 
 impl<T: Send + Sync + 'static> Reloaded<T> {
+    /// Returns the settings for a new connection. If the files cannot be read in time, those are the previous ones.
+    pub(crate) async fn fresh(self: &Arc<Self>) -> Arc<T> {
+        if !self.is_polled() {
+            let settings = Arc::clone(self);
+            let refresh = spawn_blocking(move || settings.refresh_unless_polled());
+            let _ = tokio::time::timeout(REFRESH, refresh).await;
+        }
+        self.current()
+    }
+
     /// Reads the files again every second. Never returns.
     pub(crate) async fn keep_fresh(self: Arc<Self>) {
+        let _polling = Arc::clone(&self.pollers);
         let mut secret_changes = self.secret().map(SecretFile::changes);
         loop {
             if let Some(changes) = &mut secret_changes {

@@ -1,6 +1,7 @@
 //! Handshakes over real TCP with certificates of all kinds, and files that change.
 
 use std::fs;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -242,6 +243,37 @@ async fn who_says_nothing_or_no_tls_is_not_waited_for() {
 }
 
 #[tokio::test]
+async fn a_connector_reloads_its_ca_bundle_without_being_asked() {
+    let world = World::new();
+    let acceptor = world.acceptor();
+    let bundle = world.theirs.write(world.directory.path(), "bundle");
+    let pair = world.issue("client", &Leaf::named("alice"));
+    let connector = Connector::open(Some(pair), &Trust::CertifiedBy(bundle), &[]).unwrap();
+    assert!(meet(&acceptor, &connector).await.accepted.is_err());
+
+    world.ours.write(world.directory.path(), "bundle");
+    assert!(meet(&acceptor, &connector).await.accepted.is_ok());
+}
+
+#[tokio::test]
+async fn a_connector_reads_a_pipe_only_once() {
+    let world = World::new();
+    let acceptor = world.acceptor();
+    let mut pair = world.issue("client", &Leaf::named("alice"));
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    std::io::copy(&mut fs::File::open(&pair.key_file).unwrap(), &mut writer).unwrap();
+    drop(writer);
+    pair.key_file = format!("/dev/fd/{}", reader.as_raw_fd()).into();
+    let connector = Connector::open(Some(pair), &world.trust(), &[]).unwrap();
+
+    // A problem would be reported at the second attempt to read it.
+    for _ in 0..2 {
+        assert!(meet(&acceptor, &connector).await.accepted.is_ok());
+    }
+    assert_eq!(connector.file_problem(), None);
+}
+
+#[tokio::test]
 async fn new_files_count_and_bad_ones_do_not() {
     let world = World::new();
     let acceptor = world.acceptor();
@@ -255,9 +287,8 @@ async fn new_files_count_and_bad_ones_do_not() {
         acceptor.refresh();
         connector.refresh();
     };
-    let pair = world.issue("client", &Leaf::named("new"));
     assert_eq!(name().await.unwrap(), "old");
-    refresh();
+    let pair = world.issue("client", &Leaf::named("new"));
     assert_eq!(name().await.unwrap(), "new");
 
     let key = fs::read(&pair.key_file).unwrap();

@@ -4,6 +4,7 @@
 //! `docs/internals/formats/credentials.md` specifies the format.
 
 mod directory;
+mod renewal;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -16,7 +17,7 @@ use anyhow::{Context, bail, ensure};
 use quorate_tls::{ClusterSecret, PeerCertificate, PemCredentials};
 use std::fs::File;
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The endpoints of a cluster, and a client certificate for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,11 +34,7 @@ impl Credentials {
     /// # Errors
     /// If the file is unreadable or invalid. The error names it.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
-        let file = if path.is_dir() {
-            path.join(FILE_NAME)
-        } else {
-            path.to_owned()
-        };
+        let file = file_at(path);
         let read = read_bounded(&file).and_then(|bytes| {
             if ClusterSecret::is_in(&bytes) {
                 Self::for_operator(&ClusterFile::parse(&bytes)?)
@@ -159,6 +156,14 @@ fn pem_block<'a>(lines: &mut impl Iterator<Item = (&'a str, usize)>, label: &str
         }
     }
     bail!(TRUNCATED)
+}
+
+fn file_at(path: &Path) -> PathBuf {
+    if path.is_dir() {
+        path.join(FILE_NAME)
+    } else {
+        path.to_owned()
+    }
 }
 
 fn read_bounded(file: &Path) -> anyhow::Result<Vec<u8>> {

@@ -1,5 +1,6 @@
 //! The value of `--credentials`.
 
+use super::renewal::Renewal;
 use super::{Credentials, format_expiry, unix_now};
 use crate::output::shell_word;
 use anyhow::{anyhow, bail};
@@ -8,11 +9,12 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-/// A credentials file that is read on first use, and only once, so that it can be a pipe.
+/// A credentials file that is read on first use. It can be a pipe, because only a regular file is read again.
 #[derive(Clone, Debug)]
 pub(crate) struct Source {
     path: PathBuf,
     contents: Arc<OnceLock<Result<Credentials, String>>>,
+    renewal: Arc<OnceLock<Arc<Renewal>>>,
 }
 
 impl From<OsString> for Source {
@@ -20,6 +22,7 @@ impl From<OsString> for Source {
         Self {
             path: path.into(),
             contents: Arc::default(),
+            renewal: Arc::default(),
         }
     }
 }
@@ -30,6 +33,7 @@ impl Source {
         Self {
             path: path.to_owned(),
             contents: Arc::new(OnceLock::from(Ok(credentials))),
+            renewal: Arc::default(),
         }
     }
 
@@ -47,12 +51,20 @@ impl Source {
 
     /// Returns a connector that offers `protocol`.
     pub(crate) fn connector(&self, protocol: &[u8]) -> anyhow::Result<Arc<Connector>> {
-        self.check_expiry(unix_now())?;
-        Ok(Arc::new(Connector::from_pem(
-            &self.path,
-            &self.read()?.pem,
-            &[protocol],
-        )?))
+        // An expired certificate may have been renewed since the first connector was created.
+        if self.renewal.get().is_none() {
+            self.check_expiry(unix_now())?;
+        }
+        let renewal = self.renewal()?;
+        let connector = Connector::from_supplier(&self.path, move || renewal.current(), &[protocol])?;
+        Ok(Arc::new(connector))
+    }
+
+    /// All connectors share it, so one that is created later also sees an earlier change of the file.
+    fn renewal(&self) -> anyhow::Result<Arc<Renewal>> {
+        let credentials = self.read()?;
+        let begin = || Arc::new(Renewal::new(&self.path, credentials.clone()));
+        Ok(Arc::clone(self.renewal.get_or_init(begin)))
     }
 
     /// The server would report an expired certificate only as a TLS alert.

@@ -42,6 +42,25 @@ fn invalid_files_are_rejected_without_quoting_the_key() {
 }
 
 #[test]
+fn a_running_client_follows_its_credentials_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = &directory.path().join("admin");
+    let secret = ClusterSecret::generate().unwrap();
+    issue(&secret, "first").write_directory(path).unwrap();
+    let connector = Source::from(path.as_os_str().to_owned())
+        .connector(b"h2")
+        .unwrap();
+    assert!(!connector.refresh());
+
+    fs::write(path.join(FILE_NAME), "truncated").unwrap();
+    assert!(!connector.refresh());
+
+    fs::write(path.join(FILE_NAME), issue(&secret, "second").to_text()).unwrap();
+    assert!(connector.refresh());
+    assert!(!connector.refresh());
+}
+
+#[test]
 fn renewal_works_after_a_rotation_and_an_interrupted_write() {
     let directory = tempfile::tempdir().unwrap();
     let path = &directory.path().join("admin");

@@ -165,7 +165,7 @@ impl Managed {
         }
 
         let config = launcher.prepare().await?;
-        let (questioner, _reloading) = self.questioner(&config)?;
+        let questioner = self.questioner(&config)?;
         let archive = config.archive.clone();
         // `wait` consumes `config`, which frees the peer port for the node.
         let next = self.wait(next, config, &questioner, &duty).await?;
@@ -243,15 +243,14 @@ impl Managed {
         Ok(())
     }
 
-    /// Returns the questioner of a process without a node, and the task that keeps its certificates current.
-    fn questioner(&self, config: &Config) -> Result<(Questioner, JoinSet<()>), StartError> {
+    /// Returns the questioner of a process without a node.
+    fn questioner(&self, config: &Config) -> Result<Questioner, StartError> {
         let local = self.shared.local.get().cloned();
         let dialer = match local {
             Some(_) => PeerDialer::default(),
             None => PeerDialer::of(config)?,
         };
-        let reloading = dialer.keep_fresh();
-        Ok((Questioner::new(dialer, local), reloading))
+        Ok(Questioner::new(dialer, local))
     }
 
     /// Waits while an operator's recovery holds the member, and then tells the lifecycle what it has decided.

@@ -141,8 +141,6 @@ impl ClientSecurity {
         socket: TcpStream,
         timeout: Duration,
     ) -> Result<(Stream, Option<CertificateWatch>), HandshakeError> {
-        // A client has no task that follows the files, and they are small.
-        self.0.refresh();
         self.0.connect_watched(host, socket, timeout).await
     }
 }

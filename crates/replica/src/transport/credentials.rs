@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use tokio::task::JoinSet;
-
 use crate::config::{Config, Plaintext};
 use crate::machine::Machine;
 use crate::replica::Replica;
@@ -59,15 +57,6 @@ impl PeerDialer {
 
     pub(crate) fn of(config: &Config) -> Result<Self, TlsError> {
         Self::open(&PeerCredentials::of(config), config.plaintext_peers)
-    }
-
-    /// Reloads and renews the certificates until the returned task is dropped.
-    pub(crate) fn keep_fresh(&self) -> JoinSet<()> {
-        let mut task = JoinSet::new();
-        if let Some(security) = self.security.clone() {
-            task.spawn(async move { security.keep_fresh().await });
-        }
-        task
     }
 
     /// True if TLS is enabled, but not required.

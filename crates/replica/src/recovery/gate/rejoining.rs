@@ -91,9 +91,7 @@ impl Gate {
         tracing::info!("{message}");
         *self.0.waiting.lock() = Some(message.into());
 
-        let dialer = PeerDialer::of(config)?;
-        let _reloading = dialer.keep_fresh();
-        let security = dialer.security;
+        let security = PeerDialer::of(config)?.security;
         let mut requests = JoinSet::new();
         for peer in rejoin.peers.into_iter().filter(|peer| *peer != address) {
             requests.spawn(apply_at(peer, address.clone(), applicant.node, security.clone()));
