@@ -56,7 +56,7 @@ def stop_etcd(etcd: Etcd) -> None:
 @pytest.mark.parametrize("scheme", ["https"])
 def test_live_migration_with_rollback(etcd: Etcd, client: Client) -> None:
     etcd_id = client.check()
-    follow(etcd, INSTALL, PREPARE.replace("--reuse-values", "--reuse-values --set migration.protectProxy=true"))
+    follow(etcd, INSTALL, PREPARE)
     etcd.wait_for_rollout()
     assert client.check() == etcd_id
 

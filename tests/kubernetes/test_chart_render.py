@@ -18,6 +18,7 @@ SECURED = "tls.clients=true,auth.secret=root"
 CERT_MANAGER = "tls.source=cert-manager,tls.clients=true"
 LISTEN = "--listen-client-urls=http://0.0.0.0:2379"
 OWN_CERTIFICATES = "tls.clients=true,tls.serverSecret=s,tls.clientSecret=c"
+POLICY_API = "--api-versions=admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy"
 VALUES_GENERATOR = "tests/kubernetes/helm_values.py"
 
 VALID_VALUES = {
@@ -63,6 +64,7 @@ INVALID_VALUES = {
     "migration.from=http://etcd:2379,auth.secret=root": "users are replicated from etcd",
     "migration.from=http://etcd:2379,migration.statefulSet=etcd": 'cannot find StatefulSet "etcd"',
     "migration.statefulSet=etcd,migration.protectProxy=true": "requires ValidatingAdmissionPolicy",
+    "migration.protectProxy=yes": "schema.*protectProxy",
 }
 
 
@@ -329,11 +331,23 @@ def test_parent_chart_controls_user_and_group_ids(tmp_path: Path, values: str, i
     assert set(find_all("(?:runAs[A-Za-z]+|fsGroup): .*", manifests)) == {"runAsNonRoot: true", *ids}
 
 
-def test_admission_policy_is_optional_and_named_after_the_namespace() -> None:
-    flags = ["--api-versions", "admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy", "--namespace", "shop"]
-    assert "AdmissionPolicy" not in render("migration.statefulSet=etcd", *flags)
-    manifests = template("migration-policy", "migration.statefulSet=etcd,migration.protectProxy=true", *flags)
+@pytest.mark.parametrize("setting", ["", ",migration.protectProxy=true", ",migration.protectProxy=null"])
+def test_admission_policy_is_the_default_and_named_after_the_namespace(setting: str) -> None:
+    manifests = template("migration-policy", f"migration.statefulSet=etcd{setting}", POLICY_API, "--namespace=shop")
     assert find_all("^  (?:name|namespace|policyName): (.*)", manifests) == ["quorate-migration.shop"] * 3
+
+
+@pytest.mark.parametrize("values", ["size=3", "migration.statefulSet=etcd,migration.protectProxy=false"])
+def test_admission_policy_is_omitted_if_disabled_or_not_needed(values: str) -> None:
+    assert "AdmissionPolicy" not in render(values, POLICY_API)
+
+
+@pytest.mark.parametrize(("setting", "reason"), [("auto", "has no ValidatingAdmissionPolicy"), ("false", "is false")])
+def test_unprotected_proxy_causes_a_warning(setting: str, reason: str) -> None:
+    values = f"migration.statefulSet=etcd,migration.protectProxy={setting}"
+    manifests, notes = output("helm", "install", "quorate", CHART, "--dry-run=client", "--set", values).split("NOTES:")
+    assert "AdmissionPolicy" not in manifests
+    assert re.search(f"WARNING: .* from removing the proxy, because\n.*{reason}", notes)
 
 
 def test_proxy_patch_refuses_a_rollout_of_several_pods_at_once(tmp_path: Path) -> None:

@@ -164,8 +164,10 @@ migration:
   # no pods.
   statefulSet: ""
   # Create a ValidatingAdmissionPolicy that rejects updates of `migration.statefulSet` that remove the proxy or change
-  # the other containers. Requires Kubernetes 1.30 or later, and permission to create cluster-wide admission policies.
-  protectProxy: false
+  # the other containers. With `auto`, the chart creates it if Kubernetes supports it (1.30 or later), and otherwise
+  # prints a warning. With `true`, the chart fails without that support. Set it to `false` if you lack the permission to
+  # create cluster-wide admission policies.
+  protectProxy: auto
   # Resource requests and limits for the proxy container in each etcd pod. The CPU request is omitted if etcd has none.
   proxyResources:
     requests:

@@ -17,6 +17,22 @@
 {{- end -}}
 {{- end }}
 
+{{/* Prints "enabled", "disabled" or "unsupported" for the admission policy, or nothing without migration.statefulSet. */}}
+{{- define "quorate.proxyProtection" -}}
+{{- if (.Values.migration).statefulSet -}}
+  {{- $setting := toString .Values.migration.protectProxy -}}
+  {{- if eq $setting "false" -}}
+    disabled
+  {{- else if .Capabilities.APIVersions.Has "admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy" -}}
+    enabled
+  {{- else if eq $setting "true" -}}
+    {{- fail "migration.protectProxy=true requires ValidatingAdmissionPolicy; upgrade to Kubernetes 1.30 or later, or set it to auto" -}}
+  {{- else -}}
+    unsupported
+  {{- end -}}
+{{- end -}}
+{{- end }}
+
 {{/* Prints what a replica adds to a member's pod, as YAML. */}}
 {{- define "quorate.replica" -}}
 {{- $migration := .Values.migration | default dict -}}

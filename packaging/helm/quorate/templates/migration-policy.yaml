@@ -1,7 +1,4 @@
-{{- if and (.Values.migration).protectProxy (.Values.migration).statefulSet -}}
-{{- if not (.Capabilities.APIVersions.Has "admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy") -}}
-  {{- fail "migration.protectProxy requires ValidatingAdmissionPolicy; upgrade to Kubernetes 1.30 or later, or set it to false" -}}
-{{- end -}}
+{{- if eq (include "quorate.proxyProtection" .) "enabled" -}}
 {{- /* Both objects are cluster-scoped, so the namespace becomes part of their name. */ -}}
 {{- $metadata := omit (include "quorate.metadata" (list . (print "-migration." .Release.Namespace)) | fromYaml) "namespace" -}}
 # Keeps etcd behind its proxy. The API server evaluates this without Quorate, and it applies to no pod.
