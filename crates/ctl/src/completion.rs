@@ -2,6 +2,7 @@
 
 use crate::output;
 use clap::Args;
+use clap::builder::{Resettable, Str};
 use clap_complete::{Shell, generate};
 
 /// The arguments of `quorate completion`.
@@ -22,8 +23,31 @@ pub struct Options {
 /// # Errors
 ///
 /// If it cannot be written.
-pub fn run(options: &Options, mut program: clap::Command) -> anyhow::Result<()> {
+pub fn run(options: &Options, program: clap::Command) -> anyhow::Result<()> {
     let mut script = Vec::new();
-    generate(options.shell, &mut program, "quorate", &mut script);
+    generate(
+        options.shell,
+        &mut without_hidden(program),
+        "quorate",
+        &mut script,
+    );
     output::print_bytes(&script)
+}
+
+/// The generators also list hidden commands, and clap cannot remove one, so their parents are defined again.
+fn without_hidden(command: clap::Command) -> clap::Command {
+    let command = command.mut_subcommands(without_hidden);
+    if !command.get_subcommands().any(clap::Command::is_hide_set) {
+        return command;
+    }
+    let name: &'static str = command.get_name().to_owned().leak();
+    let version = command.get_version().map(|it| &*it.to_owned().leak());
+    clap::Command::new(name)
+        .version(Resettable::from(version.map(Str::from)))
+        .about(Resettable::from(command.get_about().cloned()))
+        .disable_help_subcommand(command.is_disable_help_subcommand_set())
+        .disable_help_flag(command.is_disable_help_flag_set())
+        .args(command.get_arguments())
+        .groups(command.get_groups())
+        .subcommands(command.get_subcommands().filter(|it| !it.is_hide_set()))
 }

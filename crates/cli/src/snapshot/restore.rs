@@ -38,9 +38,8 @@ pub(crate) struct Options {
     file: PathBuf,
     #[command(flatten)]
     member: NewMember,
-    /// Make the new cluster read-only for a live migration. Use `quorate ctl follow run` to replicate changes from
-    /// the old cluster
-    #[arg(long, conflicts_with = "bump_revision")]
+    /// Make the new cluster read-only for a migration without proxies. For a new migration, use `quorate migrate`
+    #[arg(long, conflicts_with = "bump_revision", hide = true)]
     follow: bool,
     /// Accept a snapshot whose integrity hash is missing or incorrect, such as the member/snap/db file of an etcd
     /// member that was shut down cleanly

@@ -145,10 +145,10 @@ enum Command<P: Program> {
     /// Continuously mirror keys to a destination cluster
     #[command(after_help = "Example:\n  quorate ctl make-mirror 10.1.0.1:2379 --prefix config/")]
     MakeMirror(mirror::MakeMirror),
-    /// Migrate a running etcd or Quorate cluster to a new Quorate cluster, with continuous replication, cutover
-    /// and rollback
+    /// Continue a migration that was started with this command; for a new migration, use `quorate migrate`
     #[command(
         subcommand,
+        hide = true,
         after_help = "Example:\n  quorate ctl follow run --old 10.0.0.1:2379 --endpoints 10.0.0.1:2479"
     )]
     Follow(follow::Follow),
