@@ -177,7 +177,7 @@ impl Pair {
         if self.old.lease_of(key.clone()).await? != Some(id) || self.old.leases().await?.contains(&id) {
             return Ok(());
         }
-        Err(Error::blocked(&format!(
+        Err(Error::Failed(format!(
             "in the old cluster, {} is attached to lease {:x}, which does not exist; delete the key, or \
              write it again without that lease",
             quote(&key),
@@ -197,7 +197,7 @@ impl TtlMismatch {
             (Some(_), Side::Old) => "the replicator corrects this automatically, so retry in a few seconds",
             (Some(_), Side::New) | (None, _) => "revoke the lease or wait for it to expire",
         };
-        Err(Error::blocked(&format!(
+        Err(Error::Failed(format!(
             "lease {:x} has a TTL of {old_ttl}s in the old cluster but {new_ttl}s in the new cluster; {remedy}",
             id.0
         )))
