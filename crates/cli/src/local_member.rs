@@ -54,6 +54,8 @@ pub(crate) struct LocalMember {
     pub(crate) options: StartOptions,
     /// The members file or cluster file, if the cluster is managed.
     pub(crate) members_file: Option<PathBuf>,
+    /// The same file, if it is a cluster file.
+    pub(crate) cluster_file: Option<PathBuf>,
     /// The settings that contain no secrets.
     pub(crate) settings: Settings,
     /// The error with which the packaged service would fail to start this member. The member cannot report that
@@ -222,17 +224,29 @@ impl LocalMember {
     }
 
     fn listed_peers(&self) -> Option<BTreeMap<String, Peer>> {
-        if let Some(file) = self.config.cluster_secret() {
+        if let Some(file) = &self.cluster_file {
             return Some(Peer::listed_in(ClusterFile::read(file).ok()?.wanted()));
         }
         let managed = Managed::from_file(&self.config.name, self.members_file.as_ref()?).ok()?;
         Some(Peer::listed_in(&managed.wanted()))
     }
 
+    /// Describes a member that is starting from the cluster file at `path`.
+    pub(crate) fn with_cluster_file(config: ServerConfig, options: StartOptions, path: &Path) -> Self {
+        Self {
+            config,
+            options,
+            members_file: Some(path.to_owned()),
+            cluster_file: Some(path.to_owned()),
+            settings: Settings::default(),
+            service_error: None,
+        }
+    }
+
     /// Describes the member that has these settings and uses `data_dir`.
     pub(crate) fn new(start: start::Options, data_dir: PathBuf) -> anyhow::Result<Self> {
         let mut member = start.into_local_member(data_dir)?;
-        if member.config.cluster_secret().is_some() {
+        if member.cluster_file.is_some() {
             // As in `ManagedServer::config`. The cluster file has already supplied the addresses.
             member.config.initial_cluster_state = ClusterState::New;
             return Ok(member);

@@ -56,6 +56,14 @@ impl Settings {
         self.0.get(CLUSTER_FILE).map(Path::new)
     }
 
+    /// True if the flags cannot be combined with a cluster file that issues the certificates.
+    pub(crate) fn has_external_tls(&self) -> bool {
+        let has = |flag| self.0.contains_key(flag);
+        let peer_urls = self.0.get("listen-peer-urls");
+        let is_plaintext = peer_urls.is_some_and(|urls| urls.contains("http://")) && !has("allow-plaintext");
+        has("peer-cert-file") || has("peer-auto-tls") || is_plaintext
+    }
+
     /// True if the member was started with `--replicate-from`.
     pub(crate) fn is_migrating(&self) -> bool {
         self.0.contains_key(REPLICATE_FROM)

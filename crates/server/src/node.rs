@@ -13,7 +13,7 @@ use quorate::{MemberContext, MemberKind, NodeId, Replica, RoleKind, Status as Ra
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::ResponseHeader;
 use quorate_kv::{Alarm, Caller, Command, DeferredReads, Member, Proposal, Reader, Response, Revision};
-use quorate_tls::CertificateRecord;
+use quorate_tls::{CertificateRecord, SecretStage};
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -42,6 +42,8 @@ pub(crate) struct Node {
     pub(crate) allows_plaintext: bool,
     /// See [`crate::StartOptions::admin_certificate`].
     pub(crate) admin_certificate: Option<CertificateRecord>,
+    /// See [`crate::StartOptions::external_tls_secret`].
+    pub(crate) external_tls_secret: Option<SecretStage>,
     pub(crate) security_report: SecurityState,
     /// The limits on transactions.
     pub(crate) limits: quorate_kv::Limits,
@@ -73,6 +75,7 @@ pub(crate) struct Parts {
     pub(crate) identity: Identity,
     pub(crate) allows_plaintext: bool,
     pub(crate) admin_certificate: Option<CertificateRecord>,
+    pub(crate) external_tls_secret: Option<SecretStage>,
     pub(crate) replica: Replica<KvMachine>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) metrics: Arc<Metrics>,
@@ -108,6 +111,7 @@ impl Node {
             identity: parts.identity,
             allows_plaintext: parts.allows_plaintext,
             admin_certificate: parts.admin_certificate,
+            external_tls_secret: parts.external_tls_secret,
             security_report: SecurityState::default(),
             replica: parts.replica,
             shared: parts.shared,

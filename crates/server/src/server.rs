@@ -193,6 +193,7 @@ impl Server {
             identity: start.identity,
             allows_plaintext: options.allow_plaintext,
             admin_certificate: options.admin_certificate.clone(),
+            external_tls_secret: options.external_tls_secret,
             replica,
             shared,
             metrics,

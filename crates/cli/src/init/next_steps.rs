@@ -11,6 +11,9 @@ pub(super) fn text(file: &ClusterFile, directory: &Path) -> String {
     let directory = directory.strip_prefix(".").unwrap_or(directory);
     let word = |path: &Path| shell_word(&path.to_string_lossy());
     let path = word(&directory.join(FILE_NAME));
+    if file.external_tls().is_some() {
+        return with_external_tls(file, &path);
+    }
     let admin = directory.join(ADMIN_DIRECTORY);
     let export = export_command(&admin);
     let admin = word(&admin);
@@ -41,6 +44,28 @@ Next steps:
 
 Keep a copy of {path} offline for disaster recovery. Encrypted backups cannot be
 restored without it, and anyone who has it has full access to the cluster.
+"
+    )
+}
+
+fn with_external_tls(file: &ClusterFile, path: &str) -> String {
+    let members = Vec::from_iter(file.members().iter().map(|member| format!("  {member}"))).join("\n");
+    let backup = backup_note(file.settings.backup_url.as_deref());
+    format!(
+        "\
+Created {path}, which contains the backup key and these members:
+{members}
+
+Next steps:
+1. Copy {path} to each machine. On one machine at a time, start or restart the member with it and its TLS settings:
+     sudo quorate install {FILE_NAME}           # as a service, with the Debian package
+     quorate start --cluster-file {FILE_NAME} --cert-file ...   # or directly
+2. Check the cluster with `sudo quorate status` on one of the machines.
+
+{backup}
+
+Keep a copy of {path} offline for disaster recovery. Encrypted backups cannot be
+restored without it.
 "
     )
 }

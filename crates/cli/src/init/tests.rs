@@ -81,3 +81,17 @@ fn exported_path_is_absolute() {
     let text = next_steps::text(&file, Path::new(".")).replace('\'', "");
     assert!(text.contains("export QUORATE_CREDENTIALS=/"), "{text}");
 }
+
+#[test]
+fn external_tls_creates_no_credentials() {
+    let directory = tempfile::tempdir().unwrap();
+    let line = "a=192.0.2.1 --client-tls server --peer-tls mutual --client-port 4001";
+    let file = init(directory.path(), line).unwrap();
+
+    let path = directory.path().join(cluster_file::FILE_NAME);
+    assert_eq!(ClusterFile::read(&path).unwrap(), file);
+    assert_eq!(file.client_port(2380), 4001);
+    assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);
+    let error = format!("{:#}", Credentials::read(&path).err().unwrap());
+    assert!(error.contains("grants no access"), "{error}");
+}

@@ -30,12 +30,16 @@ impl Environment {
         for setting in MEMBERSHIP {
             self.unset(setting);
         }
+        self.set("CLUSTER_FILE", path);
+    }
+
+    /// Changes the scheme of the member's URLs.
+    pub(super) fn use_https(&mut self) {
         for setting in URLS {
             if let Some(urls) = self.get(setting) {
                 self.set(setting, &urls.replace("http://", "https://"));
             }
         }
-        self.set("CLUSTER_FILE", path);
     }
 
     /// Sets a variable, whose name is given without a prefix.
@@ -150,6 +154,7 @@ mod tests {
              ETCD_LISTEN_CLIENT_URLS=\"http://0.0.0.0:2379\"\r\nAWS_ENDPOINT_URL=http://s3",
         );
         for _ in 0..2 {
+            environment.use_https();
             environment.adopt_cluster_file("/c");
             assert_eq!(
                 environment.text,
@@ -159,7 +164,7 @@ mod tests {
             );
             assert_eq!(
                 environment.replaced,
-                ["ETCD_INITIAL_CLUSTER", "ETCD_LISTEN_CLIENT_URLS"]
+                ["ETCD_LISTEN_CLIENT_URLS", "ETCD_INITIAL_CLUSTER"]
             );
         }
     }

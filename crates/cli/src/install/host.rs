@@ -31,6 +31,8 @@ pub(super) struct Host {
     pub(super) installed: Option<ClusterFile>,
     pub(super) is_ready: bool,
     pub(super) has_data: bool,
+    /// False if the data has only been restored, so that no cluster depends on the member yet.
+    pub(super) has_run: bool,
 }
 
 impl Host {
@@ -62,6 +64,7 @@ impl Host {
         }
         let data_dir = host.variables(&host.environment).data_dir();
         host.has_data = data_dir.join(quorate::storage::identity::FILE).exists();
+        host.has_run = host.has_data && data_dir.join(crate::settings_file::FILE).exists();
         Ok(host)
     }
 

@@ -68,6 +68,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         let host = Host::read()?;
         let plan = Plan::new(options, &bytes, &host)?;
         host::check(&plan)?;
+        crate::block_on(crate::start::check_same_secret(&plan.member, &plan.file))?;
         if plan.needs_tls_clients {
             crate::block_on(plaintext_clients::check(&plan, &host))?;
         }
@@ -137,8 +138,8 @@ fn await_start(before: &Host) -> anyhow::Result<String> {
         }
 
         // In a rolling restart, success tells the operator that the next member can be stopped. That also applies
-        // to a repeated command, which finds a member that has data but is not ready.
-        let may_wait = !before.is_ready && !before.has_data && started.elapsed() >= JOIN_PATIENCE;
+        // to a repeated command, which finds a member that has run but is not ready.
+        let may_wait = !before.is_ready && !before.has_run && started.elapsed() >= JOIN_PATIENCE;
         if may_wait && unit.is_waiting() {
             return Ok(format!(
                 "Started the service. The member is not ready yet: {}",

@@ -7,7 +7,7 @@ use crate::local_member::LocalMember;
 use crate::local_member::service::{self, ServiceEnvironment};
 use crate::{args, start};
 use anyhow::{Context, anyhow, bail, ensure};
-use quorate_ctl::cluster_file::{ClusterFile, ListedMember, client_port};
+use quorate_ctl::cluster_file::{ClusterFile, ListedMember};
 use quorate_server::Url;
 use std::io::Write;
 use std::net::IpAddr;
@@ -45,22 +45,25 @@ impl Plan {
             order.with_context(|| format!("{source} cannot replace {CLUSTER_FILE}"))?;
         }
         let current = host.variables(&host.environment);
-        check_current_settings(options, host, &current)?;
+        check_current_settings(options, &file, host, &current)?;
         let name = member_name(options, &file, host, &current)?;
         let listed = file.member(&name);
         if let Some(listed) = &listed
-            && options.allow_plaintext
+            && (options.allow_plaintext || file.external_tls().is_some())
             && current.setting("CLUSTER_FILE").is_none()
             && host.has_data
         {
             check_present_port(listed, &current)?;
+            if file.external_tls().is_some() && !options.force {
+                check_present_client_port(file.client_port(listed.peer_port), &current)?;
+            }
         }
         let environment = new_environment(options, &file, &name, host);
         if let Some(listed) = &listed
             && environment.changed.contains(&ADDRESS)
             && !options.force
         {
-            check_new_address(listed, &current)?;
+            check_new_address(listed, file.client_port(listed.peer_port), &current)?;
         }
 
         let mut copy = NamedTempFile::new().context(NO_TEMPORARY_FILE)?;
@@ -90,7 +93,8 @@ impl Plan {
             .into_iter()
             .flat_map(ClusterFile::members)
             .map(|member| member.name);
-        let ends_plaintext = host.has_data && !options.allow_plaintext && !requires_tls(&current);
+        let needs_tls = file.external_tls().is_none() && !options.allow_plaintext;
+        let ends_plaintext = host.has_data && needs_tls && !requires_tls(&current);
         Ok(Self {
             needs_restart,
             removed: previous_names
@@ -110,26 +114,37 @@ impl Plan {
 
 fn check_current_settings(
     options: &Options,
+    file: &ClusterFile,
     host: &Host,
     current: &ServiceEnvironment,
 ) -> anyhow::Result<()> {
-    if let Some(file) = current.setting("CONFIG_FILE") {
+    if let Some(config_file) = current.setting("CONFIG_FILE") {
         bail!(
-            "the service reads its settings only from {file}; set `cluster-file` there, or move the settings to {}",
+            "the service reads its settings only from {config_file}; set `cluster-file` there, or move the settings to {}",
             service::FILE
         );
     }
     if !host.has_data || options.force {
         return Ok(());
     }
+    if let Some(installed) = &host.installed {
+        ensure!(
+            installed.external_tls().is_some() == file.external_tls().is_some(),
+            "adding or removing client-tls and peer-tls replaces all certificates, which would disconnect this member \
+             from its peers and clients; stop all members first, and pass --force"
+        );
+    }
+    // The member keeps its TLS settings, which `resolve` compares with the file.
+    if file.external_tls().is_some() {
+        return Ok(());
+    }
     let has_cluster_file = current.setting("CLUSTER_FILE").is_some();
     if requires_tls(current) {
         ensure!(
             has_cluster_file,
-            "this member already uses TLS with its own certificates, and only a plaintext cluster can adopt a \
-             cluster file with rolling restarts; keep those certificates, or stop all members, remove the \
-             certificate settings from {}, and pass --force",
-            service::FILE
+            "this member already uses TLS with its own certificates, which this cluster file would replace; to keep \
+             them, use a file from `quorate init --client-tls MODE --peer-tls MODE` (see `quorate docs deployment \
+             using-your-own-ca`)"
         );
         ensure!(
             !options.allow_plaintext,
@@ -167,7 +182,7 @@ fn allows_plaintext(current: &ServiceEnvironment) -> bool {
         .is_some_and(|value| matches!(value.to_ascii_lowercase().as_str(), "true" | "t" | "1"))
 }
 
-/// The move to TLS must not disconnect a member from its peers.
+/// Adopting the file must not disconnect a member from its peers.
 fn check_present_port(listed: &ListedMember, current: &ServiceEnvironment) -> anyhow::Result<()> {
     let ListedMember { name, peer_port, .. } = listed;
     let peer_urls = current
@@ -182,12 +197,28 @@ fn check_present_port(listed: &ListedMember, current: &ServiceEnvironment) -> an
     Ok(())
 }
 
+/// A replacement machine without URL variables serves clients on the port that the file implies.
+fn check_present_client_port(port: u16, current: &ServiceEnvironment) -> anyhow::Result<()> {
+    let urls = current.setting("LISTEN_CLIENT_URLS");
+    let has_port = |url: &str| url.trim().parse().is_ok_and(|url: Url| url.port() == port);
+    ensure!(
+        urls.is_none_or(|urls| urls.split(',').any(has_port)),
+        "the cluster file implies client port {port}, but this member serves clients on another port; set \
+         client-port in the file, or pass --force if the members use different ports"
+    );
+    Ok(())
+}
+
 /// URL variables override the cluster file, so they would keep a member at its previous address.
-fn check_new_address(listed: &ListedMember, current: &ServiceEnvironment) -> anyhow::Result<()> {
+fn check_new_address(
+    listed: &ListedMember,
+    client_port: u16,
+    current: &ServiceEnvironment,
+) -> anyhow::Result<()> {
     for (setting, port) in [
         ("LISTEN_PEER_URLS", listed.peer_port),
-        ("LISTEN_CLIENT_URLS", client_port(listed.peer_port)),
-        ("ADVERTISE_CLIENT_URLS", client_port(listed.peer_port)),
+        ("LISTEN_CLIENT_URLS", client_port),
+        ("ADVERTISE_CLIENT_URLS", client_port),
     ] {
         let Some(urls) = current.setting(setting) else {
             continue;
@@ -234,6 +265,9 @@ fn member_name(
 
 fn new_environment(options: &Options, file: &ClusterFile, name: &str, host: &Host) -> Environment {
     let mut environment = Environment::new(&host.environment);
+    if file.external_tls().is_none() {
+        environment.use_https();
+    }
     environment.adopt_cluster_file(CLUSTER_FILE);
     environment.set("NAME", name);
     if options.allow_plaintext {
@@ -250,6 +284,12 @@ fn new_environment(options: &Options, file: &ClusterFile, name: &str, host: &Hos
     environment.record(BACKUP_URL, settings.backup_url.as_deref().unwrap_or_default());
     environment.record("auto-compaction-retention", retention.unwrap_or_default());
     environment.record("client-hosts", &settings.client_hosts.join(","));
+    if let Some(tls) = file.external_tls() {
+        let client_port = tls.client_port.map(|port| port.to_string()).unwrap_or_default();
+        environment.record("client-tls", &tls.client.to_string());
+        environment.record("peer-tls", &tls.peer.to_string());
+        environment.record("client-port", &client_port);
+    }
     if let Some(own) = file.member(name) {
         environment.record(ADDRESS, &Url::new(own.host, own.peer_port).authority());
     }

@@ -23,8 +23,9 @@ impl InvalidClusterFile {
     /// other members and the backup, so it must not be used for a recovery. Returns `None` if the address is unknown.
     pub(crate) fn partial_member(&self) -> Option<LocalMember> {
         let file = self.settings.cluster_file()?;
+        let is_for_peers = |flag: &str| flag.starts_with("peer-") || flag == "listen-peer-urls";
         let mut settings = self.settings.clone();
-        settings.retain(|flag| ["name", "allow-plaintext"].contains(&flag));
+        settings.retain(|flag| ["name", "allow-plaintext"].contains(&flag) || is_for_peers(flag));
         let options = args::start_options(settings.arguments().map(OsString::from), |_| None).ok()?;
         let mut member = LocalMember::new(options, self.data_dir.clone()).ok()?;
 
@@ -32,11 +33,17 @@ impl InvalidClusterFile {
         let peer = Markers::new(file, &config.name, &self.data_dir)
             .peer_address()
             .ok()??;
-        let peer_url = Url::new(&peer.host, peer.port).with_scheme(Scheme::Https);
+        let has_external_tls = self.settings.has_external_tls();
+        let is_plaintext = has_external_tls && config.peer_tls.is_none();
+        let scheme = if is_plaintext { Scheme::Http } else { Scheme::Https };
+        let peer_url = Url::new(&peer.host, peer.port).with_scheme(scheme);
         config.listen_peer_urls = vec![peer_url.clone()];
         config.initial_advertise_peer_urls = vec![peer_url];
-        config.use_cluster_secret(file, TlsProtocol::default());
+        if !has_external_tls {
+            config.use_cluster_secret(file, TlsProtocol::default());
+        }
         member.members_file = Some(file.to_owned());
+        member.cluster_file = Some(file.to_owned());
         Some(member)
     }
 }

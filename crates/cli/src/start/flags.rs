@@ -62,7 +62,8 @@ pub(super) struct Member {
 #[command(next_help_heading = "Cluster")]
 pub(super) struct Cluster {
     /// Path to the cluster file from `quorate init`. Sets the member's name and URLs, and enables managed membership,
-    /// mutual TLS, authentication, automatic compaction and the file's encrypted backup
+    /// automatic compaction and the file's encrypted backup. Unless the file leaves the certificates to the TLS flags,
+    /// it also enables mutual TLS and authentication
     #[arg(long, value_name = "FILE")]
     pub(super) cluster_file: Option<PathBuf>,
     /// Accept plaintext as well as TLS from peers and clients, to move an existing cluster to TLS with rolling

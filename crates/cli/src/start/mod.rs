@@ -25,9 +25,10 @@ mod unserved;
 mod values;
 
 pub(crate) use cluster_file::{
-    DEFAULT_RETENTION, awaits_bootstrap, check_contents, local_name, with_local_routes,
+    DEFAULT_RETENTION, awaits_bootstrap, check_contents, check_same_secret, local_name, with_local_routes,
 };
 
+use crate::local_member::LocalMember;
 use crate::logging;
 use crate::process;
 use crate::settings_file::Settings;
@@ -160,7 +161,11 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let restart_problems = restart_check::spawn(files, config.clone())?;
     let name = config.name.clone();
     let member = match &applied {
-        Some(applied) => cluster_file::open_process(applied, config.clone(), options)?,
+        Some(applied) => {
+            let local = LocalMember::with_cluster_file(config.clone(), options.clone(), &applied.member.path);
+            cluster_file::check_first_start(applied, &local).await?;
+            cluster_file::open_process(applied, config.clone(), options)?
+        }
         None => ServerProcess::new(config.clone(), options, members_file.clone())?,
     };
     log_settings(&member.config())?;
@@ -365,6 +370,12 @@ impl Options {
         &self.log.log_outputs
     }
 
+    /// Checks that the TLS flags do not contradict each other.
+    pub(crate) fn check_tls_flags(&self) -> anyhow::Result<()> {
+        self.security.client_tls()?;
+        self.security.peer_tls().map(drop)
+    }
+
     /// Checks the settings and the files that they name. Changes nothing, so a running member can repeat it.
     fn check(self) -> anyhow::Result<Checked> {
         let applied = self.applied.clone();
@@ -405,7 +416,11 @@ impl Options {
 
     /// The server's configuration, with defaults for what was left out.
     pub(crate) fn into_config(self) -> anyhow::Result<ServerConfig> {
-        let Some(path) = self.cluster.cluster_file.clone() else {
+        let issuer = self
+            .applied
+            .as_ref()
+            .filter(|applied| applied.issues_certificates());
+        let Some(path) = issuer.map(|applied| applied.member.path.clone()) else {
             return self.config_from_flags();
         };
         let protocol = self.security.protocol()?;

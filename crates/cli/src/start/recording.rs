@@ -59,6 +59,7 @@ impl Options {
         Ok(LocalMember {
             options,
             members_file: self.cluster.members_file.clone(),
+            cluster_file: self.cluster.cluster_file.clone(),
             settings: self.settings.clone(),
             config: self.into_config()?,
             service_error: None,

@@ -151,7 +151,7 @@ async fn through_peer_port(member: LocalMember, deadline: &mut Deadline) -> anyh
                 client: member.recovery_client(),
                 description: member.to_string(),
                 restart_error: member.service_error.clone(),
-                awaits_bootstrap: awaits_bootstrap(&member.config),
+                awaits_bootstrap: awaits_bootstrap(&member),
                 settings: serde_json::to_value(&member.settings)?,
             })
         }

@@ -48,8 +48,13 @@ impl Credentials {
     /// Creates short-lived credentials of root, which need no registration in the cluster.
     ///
     /// # Errors
-    /// If no key can be generated.
+    /// If no key can be generated, or if the cluster does not use certificates from its secret.
     pub fn for_operator(file: &ClusterFile) -> anyhow::Result<Self> {
+        anyhow::ensure!(
+            file.external_tls().is_none(),
+            "this cluster file sets client-tls, so its secret issues no certificates and grants no access; connect \
+             with --endpoints and your own certificates, and manage users with `quorate ctl user`"
+        );
         Ok(Self {
             endpoints: file.client_urls(),
             pem: file.secret.issue_operator()?,

@@ -90,6 +90,12 @@ impl<M: Machine> Application<M> {
 
     /// Returns the settings that follow from the cluster file at `path`, which also has the backup's key.
     fn config(&self, file: &ClusterFile, path: &Path, data_dir: PathBuf) -> anyhow::Result<Config> {
+        anyhow::ensure!(
+            file.external_tls().is_none(),
+            "{} sets client-tls and peer-tls, which only the Quorate server supports; use a file from `{} init`",
+            path.display(),
+            self.name
+        );
         let mut config = Config::new(0)
             .cluster_name(&self.name)
             .data_dir(data_dir)

@@ -177,6 +177,9 @@ impl MemberFile {
         if listed_address(&file, &self.name).is_some_and(|listed| listed != self.peer) {
             changed.push("this member's address");
         }
+        if file.external_tls() != self.file.external_tls() {
+            changed.push("the TLS settings");
+        }
         if !changed.is_empty() {
             warnings.push(format!(
                 "restart this member to apply the changes in {shown}: {}",

@@ -6,6 +6,7 @@
 
 #[doc(hidden)]
 pub mod creation;
+mod external_tls;
 #[doc(hidden)]
 pub mod marker;
 #[doc(hidden)]
@@ -17,6 +18,7 @@ pub mod syntax;
 #[cfg(test)]
 mod tests;
 
+pub use external_tls::{ExternalTls, TlsMode};
 #[doc(hidden)]
 pub use members::is_loopback_host;
 pub(crate) use members::join_address;
@@ -38,6 +40,7 @@ pub struct ClusterFile {
     /// The secret from which certificates and backup keys come.
     pub secret: ClusterSecret,
     wanted: Wanted,
+    external_tls: Option<ExternalTls>,
 }
 
 /// The reason why a cluster file is invalid.
@@ -68,6 +71,14 @@ pub enum ClusterFileError {
     /// The line with this number has a character in a legacy encoding, outside a comment.
     #[error("line {0}: a character is not valid UTF-8; save the file as UTF-8")]
     Encoding(usize),
+    /// The file describes only part of a cluster with external TLS.
+    #[error(
+        "a cluster with your own certificates needs both client-tls and peer-tls; set both to mutual, server or off"
+    )]
+    IncompleteTls,
+    /// The file has names for certificates that it does not issue.
+    #[error("client-hosts has no effect with client-tls, because no certificates are issued; remove it")]
+    HostsWithExternalTls,
 }
 
 impl ClusterFile {
@@ -78,7 +89,28 @@ impl ClusterFile {
             settings,
             secret,
             wanted,
+            external_tls: None,
         }
+    }
+
+    /// Makes the members use the certificates in their flags, instead of certificates from the secret.
+    #[must_use]
+    pub fn with_external_tls(mut self, tls: Option<ExternalTls>) -> Self {
+        self.external_tls = tls;
+        self
+    }
+
+    /// Returns `None` if the certificates are issued from the secret.
+    #[must_use]
+    pub fn external_tls(&self) -> Option<ExternalTls> {
+        self.external_tls
+    }
+
+    /// Returns the client port of the member that has this peer port.
+    #[must_use]
+    pub fn client_port(&self, peer_port: u16) -> u16 {
+        let fixed = self.external_tls.and_then(|tls| tls.client_port);
+        fixed.map_or(client_port(peer_port), Into::into)
     }
 
     /// Reads a cluster file.
@@ -116,12 +148,12 @@ impl ClusterFile {
             settings::check_member_line(line)
                 .map_err(|problem| ClusterFileError::Setting(number, problem))?;
         }
-        let settings = Settings::parse(&lines[..heading])?;
+        let (settings, external_tls) = Settings::parse(&lines[..heading])?;
 
         // Blank lines in place of the settings keep the line numbers in errors correct.
         lines[..=heading].fill("");
         let wanted = parse_members(&lines.join("\n"))?;
-        Ok(Self::new(settings, wanted, secret))
+        Ok(Self::new(settings, wanted, secret).with_external_tls(external_tls))
     }
 
     /// Returns the text of the file, including the secret.
@@ -129,9 +161,13 @@ impl ClusterFile {
     pub fn to_text(&self) -> String {
         let mut lines: Vec<String> = self.members().iter().map(ToString::to_string).collect();
         lines.extend(self.wanted.recovery().map(ToString::to_string));
+        let access = match self.external_tls {
+            None => "has full access to the cluster and can decrypt its backups",
+            Some(_) => "can decrypt the cluster's backups",
+        };
         format!(
-            "{HEADER}\n{}\n{MEMBERS_HEADING}\n{MEMBERS_COMMENT}\n{}\n\n{}",
-            self.settings.to_text(),
+            "{HEADER}\n# Anyone who can read it {access}.\n\n{SETTINGS_COMMENT}\n{}\n{MEMBERS_HEADING}\n{MEMBERS_COMMENT}\n{}\n\n{}",
+            self.settings.to_text(self.external_tls),
             lines.join("\n"),
             self.secret.to_text()
         )
@@ -180,11 +216,8 @@ fn read_bytes(path: &Path) -> anyhow::Result<Vec<u8>> {
 pub const FILE_NAME: &str = "cluster.conf";
 const MAX_BYTES: u64 = 1 << 20;
 const MEMBERS_HEADING: &str = "[members]";
-const HEADER: &str = "\
-# Quorate cluster file. Keep it identical on all members, and keep a copy offline.
-# Anyone who can read it has full access to the cluster and can decrypt its backups.
-
-# After changing a setting, restart the members one at a time.";
+const HEADER: &str = "# Quorate cluster file. Keep it identical on all members, and keep a copy offline.";
+const SETTINGS_COMMENT: &str = "# After changing a setting, restart the members one at a time.";
 const MEMBERS_COMMENT: &str = "\
 # NAME=HOST[:PEER_PORT] [witness] [standby]. The client port is the peer port minus one.
 # Running members reload this list.";

@@ -1,6 +1,7 @@
 //! The `KEY = VALUE` lines at the top of a cluster file.
 
 use super::ClusterFileError;
+use super::external_tls::{CLIENT_PORT, CLIENT_TLS, ExternalTls, Keys, PEER_TLS};
 use super::syntax::{self, VERSION, is_word};
 use quorate_tls::CertificateRecord;
 use std::collections::BTreeSet;
@@ -28,8 +29,8 @@ pub enum SettingError {
     Syntax,
     /// No setting has this key.
     #[error(
-        "unknown setting {0:?}; expected {BACKUP_URL}, {RETENTION}, {CLIENT_HOSTS} or {ADMIN_CERTIFICATE} \
-         (members belong below `[members]`)"
+        "unknown setting {0:?}; expected {BACKUP_URL}, {RETENTION}, {CLIENT_HOSTS}, {CLIENT_TLS}, \
+         {PEER_TLS}, {CLIENT_PORT} or {ADMIN_CERTIFICATE} (members belong below `[members]`)"
     )]
     Unknown(String),
     /// This key appears twice.
@@ -58,6 +59,12 @@ pub enum SettingError {
     /// The setting with this key is in the member list.
     #[error("{0} is a setting, not a member; move this line above `[members]`")]
     BelowMembers(&'static str),
+    /// The setting with this key names no TLS mode.
+    #[error("{0} must be mutual, server or off")]
+    TlsMode(&'static str),
+    /// The client port is not a port number.
+    #[error("{CLIENT_PORT} must be a number from 1 to 65535")]
+    ClientPort,
 }
 
 impl Settings {
@@ -73,8 +80,9 @@ impl Settings {
     }
 
     /// Parses the first lines of a file, from which comments have been removed.
-    pub(super) fn parse(lines: &[&str]) -> Result<Self, ClusterFileError> {
+    pub(super) fn parse(lines: &[&str]) -> Result<(Self, Option<ExternalTls>), ClusterFileError> {
         let mut settings = Self::default();
+        let mut tls = Keys::default();
         let mut seen = BTreeSet::new();
         for (number, line) in syntax::setting_lines(lines) {
             let in_line = |problem| ClusterFileError::Setting(number, problem);
@@ -82,21 +90,30 @@ impl Settings {
             if !seen.insert(key.to_owned()) {
                 return Err(in_line(SettingError::Duplicate(key.to_owned())));
             }
-            settings.set(key, value).map_err(in_line)?;
+            if !tls.set(key, value).map_err(in_line)? {
+                settings.set(key, value).map_err(in_line)?;
+            }
         }
         if !seen.contains(FORMAT) {
             return Err(ClusterFileError::NoFormat);
         }
-        Ok(settings)
+        let tls = tls.finish()?;
+        if tls.is_some() && !settings.client_hosts.is_empty() {
+            return Err(ClusterFileError::HostsWithExternalTls);
+        }
+        Ok((settings, tls))
     }
 
-    pub(super) fn to_text(&self) -> String {
+    /// Omits the keys that do not apply, so that release 0.2.2 can read a file without external TLS.
+    pub(super) fn to_text(&self, tls: Option<ExternalTls>) -> String {
         let mut text = format!("{FORMAT} = {VERSION}\n");
         for (key, value) in self.entries() {
-            text += format!("{key} = {value}").trim_end();
-            text.push('\n');
+            if tls.is_none() || ![CLIENT_HOSTS, ADMIN_CERTIFICATE].contains(&key) {
+                text += format!("{key} = {value}").trim_end();
+                text.push('\n');
+            }
         }
-        text
+        text + &tls.map(ExternalTls::to_text).unwrap_or_default()
     }
 
     fn set(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
@@ -176,7 +193,16 @@ pub(super) fn check_member_line(line: &str) -> Result<(), SettingError> {
             .trim_end_matches('s')
             .replace(['-', '_'], "")
     };
-    let keys = [FORMAT, BACKUP_URL, RETENTION, CLIENT_HOSTS, ADMIN_CERTIFICATE];
+    let keys = [
+        FORMAT,
+        BACKUP_URL,
+        RETENTION,
+        CLIENT_HOSTS,
+        ADMIN_CERTIFICATE,
+        CLIENT_TLS,
+        PEER_TLS,
+        CLIENT_PORT,
+    ];
     match keys.into_iter().find(|key| stem(key) == stem(name)) {
         // This ordinary word can also be the name of a member.
         Some(FORMAT) if value.parse::<u32>().is_err() => Ok(()),

@@ -165,3 +165,32 @@ fn plain_members_file_does_not_list_a_commented_member() {
     let error = "a=a:1\nb=b:1\n;c=c:1".parse::<Wanted>().unwrap_err();
     assert_eq!(error.to_string(), "line 3: a comment must start with `#`");
 }
+
+#[test]
+fn external_tls_is_read_and_written_unchanged() {
+    let before_secret = include_str!("../../tests/golden/cluster-file-1-external-tls.txt");
+    let text = before_secret.to_owned() + &ClusterSecret::generate().unwrap().to_text();
+    let file = ClusterFile::parse(text.as_bytes()).unwrap();
+    assert_eq!(file.to_text(), text);
+    let tls = file.external_tls().unwrap();
+    assert_eq!((tls.client, tls.peer), (TlsMode::Server, TlsMode::Mutual));
+    assert_eq!(file.client_port(2380), 4001);
+
+    for (from, to, expected) in [
+        (
+            "= server",
+            "= yes",
+            "line 8: client-tls must be mutual, server or off",
+        ),
+        ("peer-tls = mutual", "", "needs both client-tls and peer-tls"),
+        ("= 4001", "= 0", "line 10: client-port must be a number"),
+        (
+            "backup-url =",
+            "client-hosts = db\nbackup-url =",
+            "client-hosts has no effect",
+        ),
+    ] {
+        let error = ClusterFile::parse(text.replace(from, to).as_bytes()).unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
+    }
+}

@@ -152,7 +152,7 @@ pub(crate) fn report(node: &Node, audience: Audience) -> Security {
     let connected = recent.into_iter().filter(|(_, connections)| *connections > 0);
     let plaintext = Vec::from_iter(connected.map(|(address, _)| address.to_string()));
     let mut report = Security {
-        secret: stage.map(|stage| stage.to_string()),
+        secret: stage.or(node.external_tls_secret).map(|stage| stage.to_string()),
         allows_plaintext: allows_plaintext(node),
         clients: (is_permitted || clients.is_empty()).then_some(clients),
         plaintext_clients: (is_permitted || plaintext.is_empty()).then_some(plaintext),

@@ -2,7 +2,7 @@
 
 use quorate::archive::ArchiveConfig;
 use quorate::config::Plaintext;
-use quorate_tls::CertificateRecord;
+use quorate_tls::{CertificateRecord, SecretStage};
 
 use crate::config::{ConfigError, ServerConfig};
 use crate::connection::security::SecurityError;
@@ -36,6 +36,9 @@ pub struct StartOptions {
     pub client_hosts: Vec<String>,
     /// The certificate that a member with a cluster secret registers for `root`, once in the life of the cluster.
     pub admin_certificate: Option<CertificateRecord>,
+    /// The cluster secret of a member that issues no certificates from it. The member reports it, so that a peer with
+    /// another backup key is noticed although it can connect.
+    pub external_tls_secret: Option<SecretStage>,
 }
 
 impl StartOptions {

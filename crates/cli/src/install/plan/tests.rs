@@ -1,5 +1,5 @@
 use super::*;
-use quorate_ctl::cluster_file::{Settings, parse_members};
+use quorate_ctl::cluster_file::{ExternalTls, Settings, TlsMode, parse_members};
 use quorate_tls::ClusterSecret;
 
 const MEMBERS: &str = "a=127.0.0.1\nb=192.0.2.2\nc=192.0.2.3";
@@ -204,4 +204,59 @@ fn stopped_plaintext_member_skips_the_transition_only_by_force() {
             .contains("would be locked out")
     );
     assert!(plan("--force", &file, &host).unwrap().needs_tls_peers);
+}
+
+#[test]
+fn member_with_its_own_certificates_keeps_them() {
+    let tls = ExternalTls::new(TlsMode::Mutual, TlsMode::Mutual);
+    let file = new_file().with_external_tls(Some(tls));
+    let mut own = PLAINTEXT.replace("http:", "https:");
+    for name in ["CERT_FILE", "KEY_FILE", "TRUSTED_CA_FILE"] {
+        own += &format!("ETCD_{name}=/pki\nETCD_PEER_{name}=/pki\n");
+    }
+    let adopted = plan("", &file, &running(&own, None)).unwrap();
+    assert!(adopted.needs_restart && !adopted.needs_tls_peers && !adopted.needs_tls_clients);
+    assert_eq!(adopted.member.config.cluster_secret(), None);
+    assert_eq!(adopted.member.recovery_client().peers.len(), 3);
+
+    let host = running(&adopted.environment.text, Some(&file));
+    assert!(!plan("", &file, &host).unwrap().needs_restart);
+    let error = plan("", &file.clone().with_external_tls(None), &host)
+        .err()
+        .unwrap();
+    assert!(error.contains("replaces all certificates"), "{error}");
+
+    for (change, expected) in [
+        (
+            "ETCD_TRUSTED_CA_FILE=",
+            "client-tls = mutual, but this member has no --trusted-ca-file",
+        ),
+        ("ETCD_PEER_CERT_FILE=", "no --peer-cert-file"),
+        ("ETCD_LISTEN_PEER_URLS=https://127.0.0.1:2480", "peer port 2380"),
+        (
+            "ETCD_LISTEN_CLIENT_URLS=https://127.0.0.1:4001",
+            "set client-port",
+        ),
+    ] {
+        let error = plan("", &file, &running(&format!("{own}{change}"), None))
+            .err()
+            .unwrap();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn plaintext_member_can_adopt_a_file_without_tls() {
+    let file = new_file().with_external_tls(Some(ExternalTls::new(TlsMode::Off, TlsMode::Off)));
+    let adopted = plan("", &file, &running(PLAINTEXT, None)).unwrap();
+    let config = &adopted.member.config;
+    assert_eq!(
+        start::join(&config.initial_advertise_peer_urls),
+        "http://127.0.0.1:2380"
+    );
+    assert_eq!(start::join(&config.listen_client_urls), "http://127.0.0.1:2379");
+
+    let behind_nat = file_with("a=192.0.2.1", &file.secret).with_external_tls(file.external_tls());
+    let error = plan("--name a", &behind_nat, &empty_host()).err().unwrap();
+    assert!(error.contains("addresses that you choose"), "{error}");
 }

@@ -6,7 +6,6 @@
 //! - Only the listed address is required. If another process has a port on the others, the member does without them.
 
 use super::addresses::{Location, is_local};
-use super::https;
 use crate::start::join;
 use quorate_operations::cluster_file::is_loopback_host;
 use quorate_server::{ServerConfig, Url};
@@ -88,7 +87,7 @@ impl Listeners {
             // The URLs of --listen-client-http-urls follow the chosen ones.
             let chosen = ..addresses.len();
             let port = urls[0].port();
-            let required = to_urls(&self.required, port);
+            let required = to_urls(&self.required, &urls[0]);
             conflict = conflict.or_else(|| urls[chosen].iter().find(|url| is_taken(url)).cloned());
             if let Some(taken) = &conflict {
                 tracing::warn!(
@@ -109,10 +108,11 @@ impl Listeners {
     }
 }
 
-pub(super) fn to_urls(addresses: &[IpAddr], port: u16) -> Vec<Url> {
+/// Returns a URL for each address, with the scheme and port of `like`.
+pub(super) fn to_urls(addresses: &[IpAddr], like: &Url) -> Vec<Url> {
     addresses
         .iter()
-        .map(|address| https(&address.to_string(), port))
+        .map(|address| Url::new(address.to_string(), like.port()).with_scheme(like.scheme()))
         .collect()
 }
 

@@ -6,6 +6,7 @@
 //!   files that belong to a real start are in [`validation`] and [`running`].
 
 mod addresses;
+mod external_tls;
 mod listeners;
 mod local_route;
 mod running;
@@ -14,17 +15,18 @@ mod tests;
 mod validation;
 
 pub(crate) use addresses::local_name;
+pub(crate) use external_tls::check_same_secret;
 pub(crate) use local_route::with_local_routes;
 pub(crate) use running::awaits_bootstrap;
-pub(super) use running::{follow, follow_server, open_process, record_join};
+pub(super) use running::{check_first_start, follow, follow_server, open_process, record_join};
 pub(crate) use validation::check_contents;
 
-use super::Options;
+use super::{Options, etcd_flags};
 use addresses::Hosts;
 use anyhow::{Context, bail, ensure};
 use listeners::Listeners;
 use quorate_operations::cluster_file::member_file::MemberFile;
-use quorate_operations::cluster_file::{ClusterFile, Settings, client_port, is_loopback_host};
+use quorate_operations::cluster_file::{ClusterFile, Settings, TlsMode, is_loopback_host};
 use quorate_server::{Scheme, Url};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -40,7 +42,13 @@ pub(super) struct Applied {
 impl Applied {
     /// The URL at which the other members reach this one.
     pub(super) fn peer_url(&self) -> Url {
-        https(&self.member.peer.host, self.member.peer.port)
+        let mode = self.member.file.external_tls().map(|tls| tls.peer);
+        external_tls::url(mode, &self.member.peer.host, self.member.peer.port)
+    }
+
+    /// True unless the file leaves the certificates to the flags.
+    pub(super) fn issues_certificates(&self) -> bool {
+        self.member.file.external_tls().is_none()
     }
 }
 
@@ -56,10 +64,14 @@ impl Options {
         let Some(path) = self.cluster_file().map(Path::to_owned) else {
             return Ok(());
         };
-        refuse_conflicts(given)?;
         let file = ClusterFile::read(&path).context("--cluster-file")?;
         let shown = path.display();
         check_contents(&file).with_context(|| format!("invalid cluster file {shown}"))?;
+        refuse_conflicts(&file, given)?;
+        if let Some(tls) = file.external_tls() {
+            external_tls::check_flags(tls, given)
+                .with_context(|| format!("cannot use cluster file {shown}"))?;
+        }
 
         let applied = self
             .apply_addresses(&path, &file, given)
@@ -89,8 +101,9 @@ impl Options {
         let mut own = MemberFile::new(path, file.clone(), &self.member.name, &self.effective_data_dir())?;
         own.check = validation::check_for_member;
         let member = &mut self.member;
-        let peer_url = https(&own.peer.host, own.peer.port);
-        let client_url = https(peer_url.host(), client_port(peer_url.port()));
+        let (peer_mode, client_mode) = file.external_tls().map(|tls| (tls.peer, tls.client)).unzip();
+        let peer_url = external_tls::url(peer_mode, &own.peer.host, own.peer.port);
+        let client_url = external_tls::url(client_mode, peer_url.host(), file.client_port(peer_url.port()));
         if !given.contains("listen-peer-urls") {
             hosts.check_machine(&member.name)?;
         }
@@ -98,31 +111,38 @@ impl Options {
         let mut listeners = hosts.listeners(&member.name, peer_url.host(), &file.settings.client_hosts);
         let is_private =
             is_loopback_host(peer_url.host()) && listeners.client.iter().all(IpAddr::is_loopback);
-        for (flag, urls, addresses, port) in [
+        for (flag, urls, addresses, mode, listed) in [
             (
                 "listen-peer-urls",
                 &mut member.listen_peer_urls,
                 &mut listeners.peer,
-                peer_url.port(),
+                peer_mode,
+                &peer_url,
             ),
             (
                 "listen-client-urls",
                 &mut member.listen_client_urls,
                 &mut listeners.client,
-                client_url.port(),
+                client_mode,
+                &client_url,
             ),
         ] {
             if given.contains(flag) {
                 addresses.clear();
                 continue;
             }
+            let variable = etcd_flags::suffix(flag);
             ensure!(
                 !self.cluster.allow_plaintext || is_private,
                 "--allow-plaintext could expose a port that has been open only on localhost to unauthenticated \
-                 clients; set --{flag} or QUORATE_{} to the member's present URLs",
-                flag.to_ascii_uppercase().replace('-', "_")
+                 clients; set --{flag} or QUORATE_{variable} to the member's present URLs"
             );
-            *urls = listeners::to_urls(addresses, port);
+            ensure!(
+                mode.is_none_or(|mode| mode == TlsMode::Mutual) || is_private,
+                "a port that requires no certificate is opened only on addresses that you choose; set --{flag} or \
+                 QUORATE_{variable}, for example to {listed}"
+            );
+            *urls = listeners::to_urls(addresses, listed);
         }
 
         let serves_listed_port = member
@@ -132,7 +152,9 @@ impl Options {
         if member.advertise_client_urls.is_empty() && serves_listed_port {
             member.advertise_client_urls = vec![client_url];
         }
-        self.require_https()?;
+        if file.external_tls().is_none() {
+            self.require_https()?;
+        }
         Ok(Applied {
             member: own,
             listeners,
@@ -165,7 +187,7 @@ impl Options {
             return Ok(());
         }
         ensure!(
-            self.history.auto_compaction_mode == "periodic",
+            self.history.auto_compaction_mode == "periodic" || retention(settings) == "0",
             "--auto-compaction-mode revision requires --auto-compaction-retention, because the retention in \
              --cluster-file is a duration"
         );
@@ -208,24 +230,25 @@ fn https(host: &str, port: u16) -> Url {
     Url::new(host, port).with_scheme(Scheme::Https)
 }
 
-fn refuse_conflicts(given: &BTreeSet<String>) -> anyhow::Result<()> {
+fn refuse_conflicts(file: &ClusterFile, given: &BTreeSet<String>) -> anyhow::Result<()> {
     let remove = "remove the conflicting flags or their environment variables";
-    for (flags, reason, advice) in [
-        // First, so that a member with its own CA is not told to remove any other flags.
+    let with_secret = [
         (
             CERTIFICATE_FLAGS,
-            "all certificates are issued from the cluster secret",
-            "only a plaintext cluster can adopt a cluster file with rolling restarts. If the cluster already uses \
-             these certificates, keep them and do not use a cluster file, which would disconnect this member. \
-             Otherwise, remove the flags or their environment variables",
+            "this file issues all certificates from its secret",
+            "to keep your own certificates, use a file from `quorate init --client-tls MODE --peer-tls MODE` (see \
+             `quorate docs deployment using-your-own-ca`). Otherwise, remove the flags or their environment variables",
         ),
-        (MEMBERSHIP_FLAGS, "the cluster file defines the members", remove),
         (
             &["replicate-from"],
             "a live migration keeps etcd's users and client certificates",
             remove,
         ),
-    ] {
+    ];
+    // The certificates come first, so that a member with its own CA is not told to remove any other flags.
+    let with_secret = with_secret.into_iter().filter(|_| file.external_tls().is_none());
+    let membership = (MEMBERSHIP_FLAGS, "the cluster file defines the members", remove);
+    for (flags, reason, advice) in with_secret.chain([membership]) {
         let found = Vec::from_iter(flags.iter().copied().filter(|flag| given.contains(*flag)));
         if !found.is_empty() {
             bail!(

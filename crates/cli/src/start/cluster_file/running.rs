@@ -1,11 +1,24 @@
 //! Starts a member from a validated cluster file, and follows the file while the member runs.
 
-use super::Applied;
+use super::{Applied, check_same_secret};
+use crate::local_member::LocalMember;
 use quorate::config::Start;
 use quorate_operations::cluster_file::marker::Markers;
 use quorate_operations::cluster_file::member_file::Phase;
 use quorate_server::{ClusterState, Server, ServerConfig, ServerProcess, StartOptions};
 use std::convert::Infallible;
+
+/// Compares the secret with that of the peers. An answer may be unauthenticated, so it must not be able to block later
+/// restarts.
+pub(in crate::start) async fn check_first_start(
+    applied: &Applied,
+    member: &LocalMember,
+) -> anyhow::Result<()> {
+    if applied.member.markers().existing().is_some() {
+        return Ok(());
+    }
+    check_same_secret(member, &applied.member.file).await
+}
 
 /// Creates the process of a member whose member list is in a cluster file.
 pub(in crate::start) fn open_process(
@@ -17,13 +30,17 @@ pub(in crate::start) fn open_process(
     applied.listeners.claim(&mut config);
     let settings = applied.member.file.settings.clone();
     options.client_hosts = settings.client_hosts;
-    options.admin_certificate = settings.admin_certificate;
+    if applied.issues_certificates() {
+        options.admin_certificate = settings.admin_certificate;
+    } else {
+        options.external_tls_secret = Some(applied.member.file.secret.stage());
+    }
 
     let managed = applied.member.member_list()?;
     let is_first_start = applied.member.markers().existing().is_none();
     let process = ServerProcess::with_members(config, options, managed);
     // A plaintext answer is unauthenticated, so it must not be able to block later restarts.
-    if is_first_start {
+    if is_first_start && applied.issues_certificates() {
         process.check_peers_accept_tls()?;
     }
     Ok(process)
@@ -71,7 +88,9 @@ impl Applied {
 }
 
 /// True if a member with a cluster file has never joined, and may bootstrap a new cluster.
-pub(crate) fn awaits_bootstrap(config: &ServerConfig) -> bool {
+pub(crate) fn awaits_bootstrap(member: &LocalMember) -> bool {
+    let config = &member.config;
     let has_never_joined = |path| Markers::new(path, &config.name, &config.data_dir).has_never_joined(path);
-    config.initial_cluster_state == ClusterState::New && config.cluster_secret().is_some_and(has_never_joined)
+    config.initial_cluster_state == ClusterState::New
+        && member.cluster_file.as_deref().is_some_and(has_never_joined)
 }

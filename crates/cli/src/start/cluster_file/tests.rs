@@ -130,7 +130,7 @@ fn contradicting_flags_are_refused() {
         ("--name a --backup-url /backups", "keep the flags"),
         (
             "--name a --members-file m --peer-auto-tls",
-            "only a plaintext cluster",
+            "to keep your own certificates",
         ),
         ("--name a --auto-compaction-mode revision", "is a duration"),
     ] {
