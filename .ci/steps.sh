@@ -267,7 +267,7 @@ needs_migration() {
 step_migration() {
     needs_migration && needs_go_client || return
     scenarios "live migration" 1800 tests/migration tests/ctl -n 3 --faults=20 --newer-etcd="$newer_etcd"
-    script migration
+    needs_namespaces && step_build_releases && script migration "$scratch/${releases[-1]}"
 }
 
 # `quorate ctl follow` replicates an etcd and another Quorate, finds differences, and cuts over under faults.

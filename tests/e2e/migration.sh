@@ -1,16 +1,18 @@
 #!/usr/bin/env bash
 # Runs the code blocks of docs/3-run/migration.md against three etcd members with mutual TLS and authentication: a live
 # migration that is canceled, one that loses Quorate, one that finishes, and the offline migration in both directions.
-# The same clients run throughout the live migrations. It then recovers Quorate before and after a cutover.
-# Finally, it restores the database file of a killed etcd.
-# It uses the etcd, etcdctl and etcdutl on the path.
+# The same clients run throughout the live migrations. It then recovers Quorate before and after a cutover, and finishes
+# a migration that the previous release has started. Finally, it restores the database file of a killed etcd.
+# It uses the etcd, etcdctl and etcdutl on the path, and a mount namespace for `quorate install`.
 #
-#   tests/e2e/migration.sh target/release/quorate
+#   tests/e2e/migration.sh target/release/quorate PREVIOUS
 #
+# PREVIOUS is a directory with the sources of the previous release, and with its binary as `quorate`.
 # Ends with the line "N passed, N failed"; the exit code is 0 if nothing failed.
 set -uo pipefail
 
-[ $# -eq 1 ] || { echo "usage: $0 QUORATE" >&2; exit 2; }
+[ $# -eq 2 ] || { echo "usage: $0 QUORATE PREVIOUS" >&2; exit 2; }
+previous=$(realpath "$2")
 program=$(realpath "$1")
 cd "$(dirname "$0")/../.." || exit
 # shellcheck source=tests/e2e/machines.sh
@@ -19,6 +21,9 @@ command -v etcdutl >/dev/null || ln -s "$(command -v etcdctl)" "$scratch/bin/etc
 
 time_limit=1200
 repository=$PWD
+# The service's sandbox would hide a backup in /tmp, so `quorate install` refuses one.
+backups=$(mktemp -d -p /dev/shm)
+trap 'cleanup; rm -rf "$backups"' EXIT
 leases_by_revision=()
 page=docs/3-run/migration.md
 pki=$scratch/pki
@@ -41,18 +46,42 @@ my_service() {
     done
 }
 
-# Runs the packaged script on the machine $machine. This shell owns the services, so it executes the calls of systemctl.
-quorate-migrate-host() {
-    local words script
-    cat - <(localized "$repository/packaging/quorate-migrate-host") >"$scratch/script" <<'EOF'
-systemctl() { local code output; echo "$*" >&7; read -r code output <&8; printf %s "$output"; return "$code"; }
-runuser() { "${@:4}"; }
-chown() { :; }
+# The stand-ins for the programs that the packaged script and `quorate install` call.
+create_stand_ins() {
+    mkdir "$scratch/stand-ins"
+    cd "$scratch/stand-ins" || exit
+    cat >systemctl <<'EOF'
+#!/bin/bash
+echo "$*" >&7
+read -r code output <&8
+printf %b "$output"
+exit "$code"
 EOF
+    cat >quorate <<'EOF'
+#!/bin/bash
+[ "$1" = install ] || exec "$BINARY" "$@"
+exec unshare --mount bash -c 'mount --bind "$0" /sbin/runuser && mount --bind "$ROOT/etc" /etc && exec "$BINARY" "$@"' \
+    "${0%/*}/runuser" "$@"
+EOF
+    printf '%s\n' '#!/bin/sh' 'shift 3' 'exec "$@"' >runuser
+    printf '#!/bin/sh\necho 0\n' >id
+    printf '#!/bin/sh\n' >./chown
+    chmod +x ./*
+    cd - >/dev/null || exit
+}
+
+quorate-migrate-host() {
+    localized "$repository/packaging/quorate-migrate-host" >"$scratch/script"
     [ ! -v script_timeout ] || sed -i "s/TIMEOUT_SECONDS=.*/TIMEOUT_SECONDS=$script_timeout/" "$scratch/script"
+    as_root bash "$scratch/script" "$@"
+}
+
+# as_root COMMAND...: runs it on the machine $machine. This shell owns the services, so it executes the calls of systemctl.
+as_root() {
+    local words script
     rm -f "$scratch"/{calls,results}
     mkfifo "$scratch"/{calls,results}
-    bash "$scratch/script" "$@" 7>"$scratch/calls" 8<"$scratch/results" &
+    PATH=$scratch/stand-ins:$PATH ROOT=$scratch/$machine BINARY=$scratch/bin/quorate "$@" 7>"$scratch/calls" 8<"$scratch/results" &
     script=$!
     while read -ra words <&7; do
         systemctl "${words[@]}" >"$scratch/result"
@@ -61,11 +90,13 @@ EOF
     wait "$script"
 }
 
-# refuses COMMAND PATTERN: the script fails on the first machine, and neither starts nor stops etcd.
+# refuses COMMAND PATTERN [ARGUMENT...]: the script fails on the first machine, and neither starts nor stops etcd.
 refuses() {
     local machine=1 before=${running[etcd1]:-}
-    quorate-migrate-host "$1" >"$scratch/refusal" 2>&1
+    cd "$scratch/1" || exit
+    quorate-migrate-host "$1" "${@:3}" >"$scratch/refusal" 2>&1
     check_like "$1 is refused" "^1 .*$2" "$? $(<"$scratch/refusal")"
+    cd - >/dev/null || exit
     check "the refused $1 leaves etcd alone" "$before" "${running[etcd1]:-}"
 }
 
@@ -134,6 +165,27 @@ certificate() {
 }
 issue() { certificate "$@" -CA "$pki/ca.pem" -CAkey "$pki/ca.key" -addext basicConstraints=CA:FALSE; }
 
+# Prints the variables of the machine's etcd as lines of NAME VALUE, with the names of flags.
+etcd_settings() { sed -E 's/^ETCD_([^=]*)=/\L\1\E /; :dash; s/^([^ ]*)_/\1-/; t dash' "$scratch/$machine/etc/default/etcd"; }
+
+# Unlike a configuration file, flags must not repeat the unit's variable for the data directory.
+configure_with_flags() {
+    local flags
+    flags=$(etcd_settings | sed '/^data-dir/d; s/ true$//; s/^/--/' | paste -sd ' ')
+    echo "DAEMON_ARGS='$flags'" >"$scratch/$machine/etc/default/etcd"
+}
+
+configure_with_file() {
+    local file=$scratch/$machine/etcd.yml tls='(cert-file|key-file|trusted-ca-file|client-cert-auth)'
+    {
+        etcd_settings | grep -Ev "^(peer-)?$tls " | sed 's/ /: /'
+        echo client-transport-security: && etcd_settings | sed -nE "s/^$tls /  \1: /p"
+        echo peer-transport-security: && etcd_settings | sed -nE "s/^peer-$tls /  \1: /p"
+    } >"$file"
+    # etcd ignores this variable beside a file, and must keep ignoring it.
+    printf '%s\n' "DAEMON_ARGS='--config-file $file'" ETCD_MAX_TXN_OPS=1 >"$scratch/$machine/etc/default/etcd"
+}
+
 start_etcd() {
     local machine name url
     mkdir "$pki"
@@ -153,6 +205,8 @@ start_etcd() {
             {,PEER_}{"CERT_FILE=$pki/$name.pem","KEY_FILE=$pki/$name.key","TRUSTED_CA_FILE=$pki/ca.pem",CLIENT_CERT_AUTH=true} \
             "LISTEN_METRICS_URLS=http://$net$machine:2381" \
             "INITIAL_CLUSTER=a=https://${net}1:2380,b=https://${net}2:2380,c=https://${net}3:2380" >"$scratch/$machine/etc/default/etcd"
+        [ "$machine" != 2 ] || configure_with_flags
+        [ "$machine" != 3 ] || configure_with_file
         systemctl start etcd
     done
     until client endpoint health >/dev/null 2>&1; do sleep 1; done
@@ -190,8 +244,63 @@ start_clients() {
     serves "at first" etcd
 }
 
+forget_quorate() {
+    local machine
+    rm -rf "$scratch"/[123]/{var/lib/quorate,etc/quorate,cluster.conf} "${backups:?}"/*
+    for machine in 1 2 3; do cp packaging/deb/default "$scratch/$machine/etc/default/quorate"; done
+}
+
+# Reboots the second machine without etcd's drop-in, and lets etcd start before anything else.
+etcd_cannot_return() {
+    local machine=2 service services=()
+    rm "$scratch/2/etc/systemd/system/etcd.service.d"/*
+    for service in quorate-proxy quorate; do
+        ! is_running "$service$machine" || services+=("$service")
+        systemctl stop "$service"
+    done
+    systemctl restart etcd
+    while is_running etcd2 && ! client_at 2:2379 endpoint status >/dev/null 2>&1; do sleep 1; done
+    check_like "$1: etcd does not start without its drop-in" "member and proxy directories exist" "$(<"$scratch/etcd2.err")"
+    systemctl stop etcd
+    for service in "${services[@]}"; do systemctl start "$service"; done
+    until client_at 2:2379 endpoint health >/dev/null 2>&1; do sleep 1; done
+}
+
+backed_up_revision() {
+    quorate backup list "$backups" --key-file "$scratch/1/cluster.conf" -w json | grep -o '"revision": *[0-9]*' |
+        tr -dc '0-9\n' | sort -n | tail -1
+}
+
+# is_recommended STAGE: the cluster has a cluster file, etcd's ports and a backup, and repairs a replaced machine.
+is_recommended() {
+    local machine=3 revision
+    until quorate status --data-dir "$scratch/1/var/lib/quorate" >/dev/null 2>&1; do sleep 1; done
+    check "$1: the members have etcd's peer URLs" "${urls//:2379/:2380}" \
+        "$(client member list | awk -F ', ' '{print $4}' | sort | paste -sd,)"
+    revision=$(client put backed-up yes -w fields | sed -n 's/^"Revision" : //p')
+    until [ "$(backed_up_revision)" -ge "$revision" ] 2>/dev/null; do sleep 1; done
+    check_like "$1: the backup is encrypted" "encrypted" "$(quorate backup verify "$backups" 2>&1)"
+
+    # The new machine has only the certificates, and the variables that name them.
+    finish quorate3 KILL
+    rm -r "$scratch"/3/{var/lib/quorate,etc/quorate}
+    grep -E '^ETCD_(NAME|.*_FILE|.*_AUTH)=' "$scratch/3/etc/default/quorate" >"$scratch/variables"
+    grep -v ^ETCD_TRUSTED "$scratch/variables" >"$scratch/3/etc/default/quorate"
+    as_root quorate install "$scratch/3/cluster.conf" >"$scratch/installation" 2>&1
+    check_like "$1: a machine that would admit any client is refused" "no --trusted-ca-file" "$(<"$scratch/installation")"
+    cp "$scratch/variables" "$scratch/3/etc/default/quorate"
+    rm -rf "$scratch/other"
+    quorate init "a=${net}1" "b=${net}2" "c=${net}3" --{client,peer}-tls=mutual --output-dir "$scratch/other" >/dev/null
+    as_root quorate install "$scratch/other/cluster.conf" >"$scratch/installation" 2>&1
+    check_like "$1: a second cluster file is refused" "another secret" "$(<"$scratch/installation")"
+    as_root quorate install "$scratch/3/cluster.conf" >"$scratch/installation" 2>&1
+    check_like "$1: the new machine installs the file" "^0 " "$? $(<"$scratch/installation")"
+    until quorate status --data-dir "$scratch/3/var/lib/quorate" >/dev/null 2>&1; do sleep 1; done
+    serves "$1, with a replaced machine" quorate start
+}
+
 evaluate_and_prepare() {
-    rm -rf "$scratch"/[123]/var/lib/quorate
+    forget_quorate
     section "Live migration" 1
     shows 1
     check_like "the replica refuses writes" "read-only" "$(client_at 1:2479 put stray yes 2>&1)"
@@ -254,6 +363,9 @@ finished_migration() {
     serves "after the cutover" quorate start
     refuses keep-etcd "the clients are using Quorate"
     refuses keep-quorate "cannot confirm that the migration has ended"
+    etcd_cannot_return "after the cutover"
+    serves "after the reboot" quorate start
+    section "Live migration" 2
 
     client_at 101:2389 --insecure-skip-tls-verify put stray yes >/dev/null
     until [[ $(quorate status --data-dir "$scratch/1/var/lib/quorate" -w json) == *migration_diverged* ]]; do sleep 1; done
@@ -261,8 +373,14 @@ finished_migration() {
     await_preflight
     section "Live migration" 4
     serves "after the rollback" etcd
-    section "Live migration" 3 5 6
+    refuses finish "etcd serves the clients" --yes
+    check "a refused finish creates no file" "" "$(find "$scratch/1" -name cluster.conf)"
+    section "Live migration" 3 5 5
+    refuses keep-quorate "does not exist" missing.conf
+    section "Live migration" 6
     serves "after finishing" quorate start
+    etcd_cannot_return "after finishing"
+    is_recommended "after finishing"
 }
 
 seen_events() { grep -h ^written/ "$scratch"/{earlier-events,watcher} | sort; }
@@ -281,9 +399,28 @@ offline_migrations() {
     local machine=1
     section "From Quorate to etcd"
     serves "after the offline migration to etcd" etcd
-    rm -r "$scratch"/[123]/var/lib/quorate
+
+    forget_quorate
+    section "From etcd to Quorate" 1 2
+    client put after-the-snapshot yes >/dev/null
+    client_at 1:2379 get any >/dev/null
+    cd "$scratch/1" || exit
+    quorate-migrate-host restore etcd.db cluster.conf >"$scratch/refusal" 2>&1
+    check_like "an outdated snapshot is refused" "^1 .*etcd was started again" "$? $(<"$scratch/refusal")"
+    cd - >/dev/null || exit
+    until client endpoint health >/dev/null 2>&1; do sleep 1; done
+
+    section "From etcd to Quorate" 2 3 4
+    section "Canceling a live migration"
+    systemctl start my-service
+    serves "after the offline migration was canceled" etcd
+
+    forget_quorate
     section "From etcd to Quorate"
     serves "after the offline migration to Quorate" quorate start
+    refuses keep-etcd "Quorate has writes that etcd lacks"
+    etcd_cannot_return "after the offline migration"
+    is_recommended "after the offline migration"
 }
 
 recover_quorate() {
@@ -295,14 +432,16 @@ recover_quorate() {
     until quorate ctl --endpoints "${urls//:2379/:2479}" endpoint health >/dev/null 2>&1; do sleep 1; done
 }
 
-recovered_quorate() {
-    local machine
+return_to_etcd() {
     rm -r "$scratch"/[123]/var/lib/etcd/default.old
     section "From Quorate to etcd"
-    for machine in 1 2 3; do cp packaging/deb/default "$scratch/$machine/etc/default/quorate"; done
+}
+
+recovered_quorate() {
+    return_to_etcd
     evaluate_and_prepare
     recover_quorate
-    refuses keep-quorate "etcd may have later writes"
+    refuses keep-quorate "etcd serves the clients"
     cancel
 
     evaluate_and_prepare
@@ -311,9 +450,34 @@ recovered_quorate() {
     recover_quorate
     # A recovery compacts the history.
     leases_by_revision=()
-    section "Live migration" 6
     systemctl start my-service
     serves "after the recovery" quorate start
+    section "Live migration" 5 6
+    serves "after finishing the recovered migration" quorate start
+}
+
+# The package is upgraded after the cutover, which leaves the members and proxies running.
+previous_release() {
+    local machine
+    return_to_etcd
+    ln -sf "$previous/quorate" "$scratch/bin/quorate"
+    # That release supports only variables.
+    for machine in 2 3; do
+        sed "s/=a$/=${names[$machine]}/; s#/a\\.#/${names[$machine]}.#; s#/1/var#/$machine/var#; /INITIAL_CLUSTER/! s/${net}1:/$net$machine:/" \
+            "$scratch/1/etc/default/etcd" >"$scratch/$machine/etc/default/etcd"
+        systemctl restart etcd
+        until client endpoint health >/dev/null 2>&1; do sleep 1; done
+    done
+    rm -rf "$scratch"/[123]/etc/quorate-migration
+    repository=$previous evaluate_and_prepare
+    section "Live migration" 3
+    ln -sf "$program" "$scratch/bin/quorate"
+    section "Live migration" 4
+    serves "after rolling back the previous release's cutover" etcd
+    section "Live migration" 3 5 6
+    serves "after finishing the previous release's migration" quorate start
+    etcd_cannot_return "after finishing the previous release's migration"
+    is_recommended "after finishing the previous release's migration"
     systemctl stop my-service
     for machine in 1 2 3; do finish "quorate$machine" KILL; done
 }
@@ -356,6 +520,7 @@ after_a_crash() {
 blocks "$page" "Before you begin" sh "$scratch/shell"
 blocks "$page" "Live migration" console "$scratch/console"
 sed -i "s/PASSWORD/\$password/" "$scratch/shell/1"
+create_stand_ins
 start_etcd >/dev/null
 on 1 /dev/null
 start_clients
@@ -365,5 +530,6 @@ finished_migration
 check_connected_clients
 offline_migrations
 recovered_quorate
+previous_release
 after_a_crash
 summary

@@ -164,7 +164,8 @@ start_etcd() {
     install -m 644 etcd.service /lib/systemd/system/
     install -D -m 640 -g etcd -t /etc/etcd etcd.pem etcd.key
     printf 'ETCD_%s\n' {LISTEN,ADVERTISE}_CLIENT_URLS=https://127.0.0.1:2379 {CERT,TRUSTED_CA}_FILE=/etc/etcd/etcd.pem \
-        KEY_FILE=/etc/etcd/etcd.key CLIENT_CERT_AUTH=true BCRYPT_COST=4 >/etc/default/etcd
+        KEY_FILE=/etc/etcd/etcd.key CLIENT_CERT_AUTH=true >/etc/default/etcd
+    echo 'DAEMON_ARGS=--bcrypt-cost 4' >>/etc/default/etcd
     systemctl --quiet enable --now etcd
     export ETCDCTL_{CACERT,CERT}=/etc/etcd/etcd.pem ETCDCTL_KEY=/etc/etcd/etcd.key
     local login=$'root:a "b" $c\\d'
@@ -186,6 +187,7 @@ prepares_migration() {
     dpkg --install new.deb >/dev/null
     check "the proxy does not start automatically" inactive "$(proxy_property ActiveState)"
     start_etcd >/dev/null
+    printf '%s\n' '[Unit]' {Requires,After}=etcd.service '[Service]' 'ExecStart=sleep infinity' >/etc/systemd/system/application.service
     ctl put key etcd >/dev/null
 
     check_like "an unreadable key is reported" "quorate cannot read .*etcd.key" "$(quorate-migrate-host evaluate 2>&1)"
@@ -224,12 +226,38 @@ migrates() {
     dpkg --install new.deb >/dev/null
     systemctl stop etcd
     check "the proxy survives an upgrade and a stop of etcd" "$before quorate" "$(proxy_property MainPID) $(value)"
-    succeeds migrate finish --yes
-    succeeds quorate-migrate-host keep-quorate
+    reboot_without_drop_in "after the cutover"
+    succeeds quorate-migrate-host prepare
+    await 0 preflight_code
+    succeeds migrate rollback
+    check "a rollback still works after the reboot" quorate "$(value)"
+    succeeds migrate cutover
+
+    install -d -o quorate /srv/migrated
+    succeeds quorate-migrate-host finish --backup-url /srv/migrated --yes
+    succeeds quorate-migrate-host keep-quorate cluster.conf
     check "only Quorate starts at boot" "enabled disabled disabled" "$(systemctl is-enabled quorate quorate-proxy etcd | xargs)"
-    succeeds systemctl start etcd
-    check_like "Quorate keeps the port if etcd is started" "pid=$(property MainPID)," "$(ss -Hltnp 'sport = 2379')"
-    check "Quorate serves the data" quorate "$(value)"
+    check_like "Quorate has etcd's peer port" "pid=$(property MainPID)," "$(ss -Hltnp 'sport = 2380')"
+    check_like "the cluster has a backup" "backup: up to date" "$(status_with "backup: up to date")"
+    succeeds systemctl start application
+    check "a unit that requires etcd starts without it" "active inactive" "$(systemctl is-active application etcd | xargs)"
+    reboot_without_drop_in "after the migration"
+    check_like "etcd's data was kept" db "$(ls /var/lib/etcd/default/member/snap)"
+    rm cluster.conf
+}
+
+# Configuration management removes the drop-in and enables etcd. In the reboot that follows, etcd starts first.
+reboot_without_drop_in() {
+    rm -r /etc/systemd/system/etcd.service.d
+    systemctl --quiet enable etcd
+    systemctl daemon-reload
+    systemctl stop application etcd quorate-proxy quorate
+    systemctl start application 2>/dev/null
+    check "$1, etcd does not start through a dependency" "failed " "$(systemctl is-active etcd) $(ss -Hltn 'sport = 2379')"
+    # This starts every enabled unit, in the order of a boot.
+    systemctl start --no-block multi-user.target
+    await quorate value
+    check "$1, Quorate serves the clients after a reboot" "quorate failed" "$(value) $(systemctl is-active etcd)"
 }
 
 reinstall() {

@@ -524,7 +524,7 @@ fn for_clap(words: &[OsString]) -> Vec<OsString> {
 }
 
 /// The definition of `quorate start`, without the defaults that variables give.
-fn start_definition() -> clap::Command {
+pub(crate) fn start_definition() -> clap::Command {
     definition().find_subcommand("start").cloned().unwrap_or_default()
 }
 

@@ -7,6 +7,7 @@
 
 mod check;
 mod confirmations;
+mod etcd_settings;
 mod finish;
 mod forced_rollback;
 mod help;
@@ -39,6 +40,9 @@ enum Action {
     /// Take over an etcd member's client addresses, and forward its clients to the cluster that accepts writes
     #[command(after_help = help::PROXY)]
     Proxy(Box<proxy::Options>),
+    /// Print the settings of a running etcd. Used by quorate-migrate-host
+    #[command(hide = true)]
+    EtcdSettings(etcd_settings::Options),
     /// List everything that would prevent a cutover or rollback, without changing anything
     ///
     /// While etcd serves the clients, this checks a cutover: the members, data, alarms and quotas of both clusters, the
@@ -140,6 +144,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
 async fn dispatch(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Proxy(options) => proxy::run(*options).await,
+        Action::EtcdSettings(options) => etcd_settings::run(&options),
         Action::Check { output, flags } => check::run(&flags, output).await,
         Action::Cutover {
             force,
