@@ -138,13 +138,13 @@ class Migration:
             flags += ["--replicate-user", "root", "--replicate-password-file", str(self.password_file)]
         return flags
 
-    def start_proxy(self, proxy: Node) -> None:
-        """Starts a proxy that forwards to the Quorate member of its own machine."""
+    def start_proxy(self, proxy: Node, endpoint: Node | None = None) -> None:
+        """Starts a proxy that forwards to `endpoint`, or else to the Quorate member of its own machine."""
         machine = self.proxies.listed.index(proxy)
         member = self.etcd.listed[machine]
         command = [str(self.proxies.binary), "migrate", "proxy", "--data-dir", str(proxy.data)]
         command += ["--listen", f"{member.host}:{CLIENT_PORT}", "--etcd", private(member).client_url]
-        command += [*self.client_flags(self.quorate.listed[machine]), *proxy.flags]
+        command += [*self.client_flags(endpoint or self.quorate.listed[machine]), *proxy.flags]
         proxy.spawn([*proxy.wrapper, *command], self.proxies.variables())
 
     def move(self, member: Node) -> None:

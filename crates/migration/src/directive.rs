@@ -34,6 +34,20 @@ pub struct Directive {
     /// The proxies that may forward clients.
     #[prost(message, repeated, tag = "6")]
     pub proxies: Vec<Proxy>,
+    /// Present if a [recovery](crate::recovery) has ended the migration. It overrides all epochs of the generation.
+    #[prost(message, optional, tag = "7")]
+    pub successor: Option<Successor>,
+}
+
+/// The recovered cluster that takes the place of the new cluster.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Message)]
+pub struct Successor {
+    /// Counts the recoveries, starting at 1.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The ID of the recovered cluster.
+    #[prost(uint64, tag = "2")]
+    pub cluster_id: u64,
 }
 
 /// The steps of a [forced rollback](crate::forced_rollback).
@@ -73,6 +87,7 @@ impl Directive {
             phase: pairing.phase,
             source: pairing.source,
             proxies: takeover.proxies.clone(),
+            successor: None,
         })
     }
 
@@ -82,8 +97,14 @@ impl Directive {
     /// becomes writable only after every proxy has confirmed that generation.
     #[must_use]
     pub fn supersedes(&self, current: &Directive) -> bool {
-        let rank = |it: &Directive| (it.generation, it.forced_rollback(), it.epoch);
+        let rank = |it: &Directive| (it.generation, it.forced_rollback(), it.successor, it.epoch);
         rank(self) > rank(current)
+    }
+
+    /// Returns true if a recovery has ended the migration, and has created the cluster with this ID.
+    #[must_use]
+    pub fn names_successor(&self, cluster_id: u64) -> bool {
+        self.successor.is_some_and(|it| it.cluster_id == cluster_id)
     }
 
     /// Returns true if a running proxy may adopt this directive from another proxy.
@@ -135,10 +156,12 @@ impl Directive {
         self.proxies_without(reports, |report| report == self)
     }
 
-    /// Returns the names of the proxies that may still have an earlier directive.
+    /// Returns the names of the proxies that may still have an earlier directive, or that forward to a successor.
     #[must_use]
     pub fn lagging(&self, reports: &Reports) -> Vec<String> {
-        self.proxies_without(reports, |report| !self.supersedes(report))
+        self.proxies_without(reports, |report| {
+            !self.supersedes(report) && report.successor.is_none()
+        })
     }
 
     pub(crate) fn newest<'a>(&'a self, others: impl Iterator<Item = &'a Directive>) -> &'a Directive {

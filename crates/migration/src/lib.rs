@@ -18,7 +18,8 @@
 //! 2. [`replicator`]: the steps of a cutover or rollback.
 //! 3. [`requests`]: what an operator or a proxy can ask for.
 //! 4. [`forced_rollback`]: returning to the old cluster without the new one.
-//! 5. [`throttle`]: how a rollback catches up under load.
+//! 5. [`recovery`]: ending the migration after the new cluster was recovered.
+//! 6. [`throttle`]: how a rollback catches up under load.
 //!
 //! The items of this crate may change in any release.
 
@@ -26,6 +27,7 @@
 
 pub mod directive;
 pub mod forced_rollback;
+pub mod recovery;
 pub mod replicator;
 pub mod requests;
 pub mod throttle;

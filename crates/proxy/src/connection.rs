@@ -98,6 +98,7 @@ fn report(server: &Server, key: &Key) -> Result<Response, Error> {
         address: state.identity.address,
         directive: state.directive,
         renewer: server.renewer().into(),
+        has_serving_endpoint: server.has_serving_endpoint(),
     }))
 }
 

@@ -53,12 +53,13 @@ impl Gate {
     pub(crate) async fn change(&self, route: Route, directive: Directive) {
         let mut revoked = Vec::new();
         self.0.send_modify(|policy| {
+            let changes_cluster = route != policy.route || directive.successor != policy.directive.successor;
             // All current writers were admitted with the current directive's epoch.
             if !directive.admits_writer(policy.directive.epoch) {
                 policy.directive = Directive::default();
                 revoked.push(policy.writers.clone());
             }
-            if route != policy.route {
+            if changes_cluster {
                 policy.route = Route::Paused;
                 revoked.push(policy.clients.clone());
             }

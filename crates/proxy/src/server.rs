@@ -98,7 +98,7 @@ impl Server {
         listener::let_etcd_start_first(&self).await;
         listener::wait_for_move(&self).await;
         let state = self.state();
-        let reports = ask_peers(&state).await;
+        let (reports, _) = self.survey(&state).await;
         self.adopt(&state.key, state.directive.at_startup(&reports).clone())
             .await;
         log_route(&self.state());
@@ -160,6 +160,23 @@ impl Server {
     /// Returns true if an endpoint of the new cluster has confirmed this proxy's pairing in its last answer.
     pub fn has_serving_endpoint(&self) -> bool {
         self.health.lock().contains(&Health::Serving)
+    }
+
+    /// Returns the other proxies' directives, and whether any proxy [has a serving endpoint](Self::has_serving_endpoint).
+    pub async fn survey(&self, state: &State) -> (Reports, bool) {
+        let answers = state.peers().into_iter().map(|peer| async move {
+            let answer = timeout(PEER_TIMEOUT, control::report_of(&peer, &state.key, None)).await;
+            (peer.name, answer.ok().flatten())
+        });
+        let answers = join_all(answers).await;
+        let mut is_serving = self.has_serving_endpoint();
+        let mut reports = Reports::new();
+        for (name, report) in answers {
+            is_serving |= report.as_ref().is_some_and(|it| it.has_serving_endpoint);
+            let contact = report.map_or(Contact::Unreachable, |it| Contact::Reached(it.directive));
+            reports.insert(name, contact);
+        }
+        (reports, is_serving)
     }
 
     /// Records the ID and role of the etcd member, or the reason why leases cannot be renewed through it.
@@ -265,6 +282,16 @@ impl Server {
             *unstored = Some(next);
             return;
         }
+        if let Some(successor) = next.directive.successor
+            && next.directive.successor != current.directive.successor
+        {
+            // Each endpoint must show that it belongs to the successor, because the replaced cluster may still answer.
+            self.health.lock().fill(Health::Foreign);
+            tracing::info!(
+                "a recovery has ended the migration; forwarding clients to the recovered cluster {:x}",
+                successor.cluster_id
+            );
+        }
         self.gate.change(next.route(), next.directive.clone()).await;
         if changes_route {
             log_route(&next);
@@ -287,7 +314,8 @@ impl Server {
         loop {
             sleep(PEER_INTERVAL).await;
             let state = self.state();
-            for contact in ask_peers(&state).await.into_values() {
+            let (reports, _) = self.survey(&state).await;
+            for contact in reports.into_values() {
                 if let Contact::Reached(directive) = contact
                     && directive.may_spread()
                 {
@@ -296,14 +324,6 @@ impl Server {
             }
         }
     }
-}
-
-async fn ask_peers(state: &State) -> Reports {
-    let answers = state.peers().into_iter().map(|peer| async move {
-        let answer = timeout(PEER_TIMEOUT, control::contact(&peer, &state.key, None)).await;
-        (peer.name, answer.unwrap_or(Contact::Unreachable))
-    });
-    join_all(answers).await.into_iter().collect()
 }
 
 /// Returns a task's result, and propagates its panic. A task is canceled only when the runtime shuts down.

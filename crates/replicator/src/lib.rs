@@ -29,7 +29,7 @@ pub use cluster::{Cluster, Connection, metric};
 pub use connector::{Address, Connector, Dial, Service, Token, staggered};
 pub use data::leases::Renewals;
 pub use data::snapshot::{Snapshot, SnapshotStore};
-pub use driver::host;
+pub use driver::{Audit, host};
 pub use error::{Error, Result};
 pub use pair::Pair;
 

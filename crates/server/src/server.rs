@@ -468,6 +468,7 @@ impl Server {
             Box::pin(health::follow_alarms(node())),
             Box::pin(migration::diagnosis::report_findings(node())),
             Box::pin(migration::proxies::resolve_addresses(node())),
+            Box::pin(migration::proxies::probe_addresses(node())),
             Box::pin(migration::retention::complete_compactions(node())),
         ]));
         self.health_task

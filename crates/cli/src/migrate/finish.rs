@@ -1,27 +1,132 @@
 //! `quorate migrate finish`.
 
 use super::request::{self, MAX_ATTEMPTS, Swap};
-use super::{Consent, Flags, confirmations, session, switch};
+use super::{Consent, Flags, confirmations, recovered, revisions, session, switch};
 use anyhow::{bail, ensure};
+use clap::{Args, ValueEnum};
 use quorate_ctl::output;
 use quorate_migration::{Pairing, Phase, Side, requests};
-use quorate_replicator::Pair;
-use quorate_replicator::preflight::cluster_name;
+use quorate_replicator::preflight::{cluster_name, name_clusters};
+use quorate_replicator::{Audit, Pair};
 
-pub(super) async fn run(flags: &Flags, consent: &Consent) -> anyhow::Result<()> {
+/// The operator's expectations.
+#[derive(Args)]
+pub(super) struct Choice {
+    /// The cluster that you expect to keep. If the other one serves the clients, nothing is changed
+    #[arg(long, value_enum, value_name = "CLUSTER")]
+    keep: Option<ClusterName>,
+    /// Finish even if this cluster, which is not kept, has writes that the other one lacks
+    #[arg(long, value_enum, value_name = "CLUSTER")]
+    discard_writes: Option<ClusterName>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum ClusterName {
+    Quorate,
+    Etcd,
+}
+
+pub(super) async fn run(flags: &Flags, choice: &Choice, consent: &Consent) -> anyhow::Result<()> {
+    let kept = match recovered::kept_cluster(&flags.cluster).await? {
+        Some(kept) => {
+            choice.check(kept, Phase::Ended)?;
+            kept
+        }
+        None => finish(flags, choice, consent).await?,
+    };
+    output::print_if_read(&format!("{}\n", summary(kept)))
+}
+
+async fn finish(flags: &Flags, choice: &Choice, consent: &Consent) -> anyhow::Result<Side> {
     let (pair, _) = session::connect(&flags.cluster).await?;
     let pairing = request::wait_until_idle(&pair).await?;
     let kept = pairing.source();
+    choice.check(kept, pairing.phase())?;
     if pairing.phase() == Phase::Ended {
         confirmations::recheck(&pairing).await?;
-    } else {
-        // A request that would be refused is not worth a question.
-        propose(&pairing, &flags.abandon).await?;
-        confirm(kept, &flags.abandon, consent)?;
-        let ended = end(&pair, kept, &flags.abandon).await?;
-        confirmations::wait(&ended, &flags.abandon).await?;
+        return Ok(kept);
     }
-    output::print_if_read(&format!("{}\n", summary(kept)))
+    // A request that would be refused is not worth a question.
+    propose(&pairing, &flags.abandon).await?;
+    check_replica(&pair, &pairing, choice).await?;
+    confirm(kept, &flags.abandon, consent)?;
+    if !consent.yes && choice.discard_writes.is_none() {
+        // The operator may have taken a long time to answer.
+        check_replica(&pair, &pairing, choice).await?;
+    }
+    let ended = end(&pair, kept, &flags.abandon).await?;
+    confirmations::wait(&ended, &flags.abandon).await?;
+    Ok(kept)
+}
+
+impl Choice {
+    /// Fails if a flag expects the other cluster to be kept.
+    fn check(&self, kept: Side, phase: Phase) -> anyhow::Result<()> {
+        let keeps_other = self.keep.is_some_and(|name| name.side() != kept);
+        let discards_kept = self.discard_writes.is_some_and(|name| name.side() == kept);
+        let remedy = match (phase, kept) {
+            (Phase::Ended, Side::Old) => {
+                "the migration has ended, so see `quorate docs migration canceling-a-live-migration`"
+            }
+            (Phase::Ended, Side::New) => {
+                "the migration has ended, so see `quorate docs migration from-quorate-to-etcd`"
+            }
+            (_, Side::Old) => "to keep Quorate, run `quorate migrate cutover` first",
+            (_, Side::New) => "to keep etcd, run `quorate migrate rollback` first",
+        };
+        ensure!(
+            !keeps_other && !discards_kept,
+            "{} serves the clients, but this command expects to keep {}, so nothing was changed; {remedy}",
+            cluster_name(kept),
+            cluster_name(kept.other())
+        );
+        Ok(())
+    }
+}
+
+impl ClusterName {
+    fn side(self) -> Side {
+        match self {
+            ClusterName::Quorate => Side::New,
+            ClusterName::Etcd => Side::Old,
+        }
+    }
+}
+
+/// Fails if finishing would drop writes that only the replica has, unless the operator has chosen to discard them.
+async fn check_replica(pair: &Pair, pairing: &Pairing, choice: &Choice) -> anyhow::Result<()> {
+    let source = cluster_name(pairing.source());
+    let replica = cluster_name(pairing.source().other());
+    output::print_to_stderr(&format!("Checking that {source} has all writes of {replica}."));
+    let warning = match pair.audit_replica(pairing).await {
+        Audit::Contained => return Ok(()),
+        Audit::Unchecked(error) => format!(
+            "{replica} could not be checked for writes that {source} lacks ({error}); keep its data directories"
+        ),
+        Audit::Diverged { revision, difference } => {
+            let extent = revision.map_or_else(String::new, |it| extent(pairing.equal_revision, it));
+            let writes = format!("writes that {source} lacks{extent}: {difference}");
+            ensure!(
+                choice.discard_writes.is_some(),
+                "{replica} has {writes}. Nothing was changed. Stop any client that still writes to {replica}, and copy \
+                 the keys that you need to {source}. Then run this command with --discard-writes {}",
+                replica.to_lowercase()
+            );
+            format!("finishing discards {replica}'s {writes}")
+        }
+    };
+    output::print_to_stderr(&format!("warning: {}", name_clusters(&warning)));
+    Ok(())
+}
+
+fn extent(verified: i64, latest: i64) -> String {
+    if latest <= verified {
+        return String::new();
+    }
+    format!(
+        " (up to {}, after revision {verified})",
+        revisions(latest - verified)
+    )
 }
 
 /// Describes a migration that has ended, and the next step.
@@ -30,7 +135,8 @@ pub(super) fn summary(kept: Side) -> &'static str {
         Side::New => {
             "The migration has ended, and Quorate stays in service.\n\
              Next, follow the steps for your setup:\n\
-             - Debian package: run `quorate-migrate-host keep-quorate` on one machine at a time.\n\
+             - Debian package: run `quorate-migrate-host finish` on one machine, and copy cluster.conf to the\n  \
+             others. Then run `quorate-migrate-host keep-quorate cluster.conf` on one machine at a time.\n\
              - Other machines: see keep-quorate in `quorate docs migration manual-setup`.\n\
              - Helm: see the last steps of `quorate docs migration-helm live-migration`.\n\
              - kubeadm: see the last steps of `quorate docs kubernetes-control-plane live-migration`."

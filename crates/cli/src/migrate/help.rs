@@ -21,10 +21,14 @@ Example, for etcd members on the machines A, B and C:
 
   4. Either return to etcd, or end the migration.
        quorate migrate rollback --endpoints https://A:2479
-       quorate migrate finish --endpoints https://A:2479
+       quorate migrate finish --keep quorate --endpoints https://A:2479
 
   5. After finishing with Quorate, on one machine at a time: stop etcd and the
      proxy, and restart Quorate on port 2379 without --replicate-from.
+
+On systemd machines, `quorate-migrate-host` does steps 1 and 2 with `evaluate`
+and `prepare`. Its `finish` ends the migration and writes a cluster file, with
+which `keep-quorate cluster.conf` does step 5. `keep-etcd` cancels.
 
 --endpoints names Quorate's own client URLs. The TLS and login options are used
 for both clusters. If authentication is enabled, they need the root role.
@@ -70,7 +74,12 @@ Examples:
 See `quorate migrate --help` for the whole procedure and the exit codes.";
 
 pub(super) const FINISH: &str = "\
-Example:
-  quorate migrate finish --endpoints https://10.0.0.1:2479 --cacert ca.pem
+Examples:
+  quorate migrate finish --keep quorate --endpoints https://10.0.0.1:2479
+  quorate migrate finish --keep quorate --discard-writes etcd --yes
+
+Always pass --keep in a script. Without it, finishing after a rollback keeps
+etcd. If the other cluster is unreachable, the command warns that it could not
+be checked, and continues.
 
 See `quorate migrate --help` for the whole procedure and the exit codes.";

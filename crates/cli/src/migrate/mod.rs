@@ -12,6 +12,7 @@ mod finish;
 mod forced_rollback;
 mod help;
 mod proxy;
+mod recovered;
 mod request;
 mod session;
 mod switch;
@@ -92,9 +93,12 @@ enum Action {
     /// End the migration, and keep the cluster that currently serves the clients
     ///
     /// This keeps Quorate after a cutover, and etcd before a cutover or after a rollback. Replication stops permanently,
-    /// so no further cutover or rollback is possible.
+    /// so no further cutover or rollback is possible. The command refuses if the other cluster has writes that the kept
+    /// one lacks. After a recovery, it only checks which cluster the proxies use.
     #[command(after_help = help::FINISH)]
     Finish {
+        #[command(flatten)]
+        choice: finish::Choice,
         #[command(flatten)]
         consent: Consent,
         #[command(flatten)]
@@ -169,7 +173,11 @@ async fn dispatch(action: Action) -> anyhow::Result<()> {
             }
             None => switch::run(&flags.cluster, &flags.request(Side::Old), &consent).await,
         },
-        Action::Finish { consent, flags } => finish::run(&flags, &consent).await,
+        Action::Finish {
+            choice,
+            consent,
+            flags,
+        } => finish::run(&flags, &choice, &consent).await,
     }
 }
 

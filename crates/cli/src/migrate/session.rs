@@ -16,7 +16,7 @@ pub(super) async fn connect(flags: &ClusterFlags) -> anyhow::Result<(Pair, Pairi
     let takeover = match (&pairing.takeover, pairing.phase()) {
         (None, Phase::Unpaired) => bail!(
             "this Quorate cluster is not replicating from etcd; start a new cluster with --replicate-from, or run \
-             `quorate status` if you already have"
+             `quorate status` if you already have. After a recovery, `quorate migrate finish` prints the remaining steps"
         ),
         (None, _) => bail!(Refusal::NoTakeover),
         (Some(_), Phase::Unpaired) => bail!(Refusal::NotStarted),
@@ -72,7 +72,7 @@ async fn quorate_endpoints(
     Ok(endpoints)
 }
 
-fn explain(error: Error) -> anyhow::Error {
+pub(super) fn explain(error: Error) -> anyhow::Error {
     if let Error::Unreachable { reason, .. } = &error {
         anyhow!(
             "Quorate is unavailable ({reason}); check that --endpoints lists its client URLs, and run `quorate status` \

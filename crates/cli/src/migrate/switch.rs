@@ -105,11 +105,11 @@ fn summary(pairing: &Pairing) -> &'static str {
         (Phase::Ended, kept) => finish::summary(kept),
         (_, Side::New) => {
             "Quorate serves the clients, and etcd is the replica.\n\
-             Next: run `quorate migrate finish` to keep Quorate, or `quorate migrate rollback` to return to etcd."
+             Next: run `quorate migrate finish --keep quorate`, or `quorate migrate rollback` to return to etcd."
         }
         (_, Side::Old) => {
             "etcd serves the clients, and Quorate is the replica.\n\
-             Next: run `quorate migrate cutover` to move to Quorate, or `quorate migrate finish` to keep etcd."
+             Next: run `quorate migrate cutover` to move to Quorate, or `quorate migrate finish --keep etcd`."
         }
     }
 }

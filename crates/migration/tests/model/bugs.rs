@@ -35,6 +35,9 @@ pub(crate) enum Bug {
     KeepsLateFreeze,
     FreezeOutlivesMigration,
     ReplicatorOutlivesTimeout,
+    RecoveryIgnoresMissingProxy,
+    RecoveryIsNotNoticed,
+    ReplacedClusterKeepsSending,
 }
 
 #[test]
@@ -209,6 +212,29 @@ fn replaced_replicator_must_not_edit_users() {
 fn forced_cutover_must_not_leave_etcd_unfenced() {
     let scenario = Scenario::new(Old, &[ForceCutover]).proxies(0, &["a"]);
     find(Bug::CommitsWithoutProxies, ReplicaWithoutProxies, &scenario);
+}
+
+#[test]
+fn paused_proxy_must_ask_every_proxy_after_a_recovery() {
+    for (source, command) in [(Old, Cutover), (New, Rollback)] {
+        let scenario = Scenario::new(source, &[command, Recover]);
+        find(Bug::RecoveryIgnoresMissingProxy, SplitBrain, &scenario);
+    }
+}
+
+#[test]
+fn proxy_must_notice_a_recovery() {
+    find(
+        Bug::RecoveryIsNotNoticed,
+        Unavailable,
+        &Scenario::new(New, &[Recover]),
+    );
+}
+
+#[test]
+fn replaced_cluster_must_have_stopped() {
+    let scenario = Scenario::new(New, &[Rollback, Recover]);
+    find(Bug::ReplacedClusterKeepsSending, SplitBrain, &scenario);
 }
 
 #[test]

@@ -4,6 +4,7 @@ use quorate_migration::directive::{Directive, Route};
 use quorate_migration::{Pairing, Phase, Side};
 
 use crate::bugs::Bug;
+use crate::operators::Command;
 use crate::properties::Milestone;
 use crate::shared::Shared;
 use crate::world::World;
@@ -108,8 +109,11 @@ impl World {
         match side {
             Side::Old if self.has_proxies() => is_routed(),
             Side::Old => !self.is_frozen() && !self.etcd_fence.are_users_closed,
+            // The recovered cluster has no fence, and gets clients even before a proxy has examined it.
+            Side::New if self.history.is_new_cluster_replaced => is_routed(),
             Side::New => {
-                let has_direct_clients = !self.history.was_rollback_forced;
+                let may_be_recovered = self.scenario.commands.contains(&Command::Recover);
+                let has_direct_clients = !self.history.was_rollback_forced && !may_be_recovered;
                 !self.pairing.is_closed && (has_direct_clients || is_routed())
             }
         }

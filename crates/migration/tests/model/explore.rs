@@ -157,9 +157,11 @@ impl Scheduler {
             Action::Replicator(id, _) => 32 * speed(3, *id),
             Action::Cluster(ClusterAction::Write(_)) => 4 * speed(4, 0),
             Action::Cluster(_) => 4 * speed(5, 0),
-            Action::Operator(OperatorAction::Fence { .. } | OperatorAction::Request(Command::Finish, _)) => {
-                speed(6, 0)
-            }
+            Action::Operator(
+                OperatorAction::Fence { .. }
+                | OperatorAction::Recover
+                | OperatorAction::Request(Command::Finish, _),
+            ) => speed(6, 0),
             Action::Operator(_) => 16 * speed(7, 0),
         }
     }

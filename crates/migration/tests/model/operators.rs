@@ -21,6 +21,7 @@ pub(crate) enum Command {
     Abandon(usize),
     /// Abandons the proxies that are down.
     Finish,
+    Recover,
 }
 
 /// A forced rollback that has sent its fence, and is collecting confirmations.
@@ -49,6 +50,7 @@ pub(crate) enum OperatorAction {
     Crash {
         run: usize,
     },
+    Recover,
 }
 
 impl World {
@@ -64,6 +66,9 @@ impl World {
                 .collect();
             fences.dedup();
             fences.into_iter().for_each(&mut *offer);
+        }
+        if self.commands_left.contains(&Command::Recover) {
+            offer(OperatorAction::Recover);
         }
         for run in 0..self.forced_runs.len() {
             self.run_actions(run, offer);
@@ -83,6 +88,10 @@ impl World {
                 }
                 self.record_forced_rollback(directive);
                 self.publish(directive.clone());
+            }
+            OperatorAction::Recover => {
+                self.consume(Command::Recover);
+                self.replace_new_cluster();
             }
             OperatorAction::Crash { run } => {
                 self.forced_runs.remove(*run);
@@ -131,7 +140,7 @@ impl World {
     }
 
     fn request(&self, command: Command) -> Option<Pairing> {
-        if self.new.is_unreachable {
+        if self.new.is_unreachable || self.history.is_new_cluster_replaced {
             return None;
         }
         let current = &*self.pairing;
@@ -139,7 +148,7 @@ impl World {
             Command::Cutover => requests::switch(current, Side::New),
             Command::ForceCutover => requests::force_cutover(current),
             Command::Rollback => requests::switch(current, Side::Old),
-            Command::ForceRollback => return None,
+            Command::ForceRollback | Command::Recover => return None,
             Command::Register(proxy) => {
                 requests::register(current, (*self.proxies.get(proxy)?.identity).clone())
             }
@@ -173,7 +182,9 @@ impl World {
                 let directive = Directive::of(next).expect("the pairing has proxies");
                 self.proxies[proxy].mark_abandoned(&directive.into());
             }
-            Command::ForceRollback => unreachable!("a forced rollback does not change the pairing"),
+            Command::ForceRollback | Command::Recover => {
+                unreachable!("{command:?} does not change the pairing")
+            }
         }
         self.store(next);
     }

@@ -48,6 +48,8 @@ pub(crate) enum Milestone {
     ReplicaDiverged,
     LateFreeze,
     LateUnfreezeIgnored,
+    RecoveredClusterFollowed,
+    CutoverUndoneAfterRecovery,
 }
 
 /// What the properties need to know about the past.
@@ -56,13 +58,15 @@ pub(crate) struct History {
     pub(crate) acknowledged: Vec<Entry>,
     pub(crate) last_switch: Option<Command>,
     pub(crate) was_rollback_forced: bool,
+    pub(crate) is_new_cluster_replaced: bool,
     pub(crate) has_replicator_changed_source: bool,
 }
 
 /// The ways in which the faults can stop.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Recovery {
-    /// Everything returns. An operator acts only to repeat an interrupted forced rollback.
+    /// Everything returns, except a cluster that was replaced. An operator acts only to repeat an interrupted forced
+    /// rollback, or to force one if an abandoned proxy cannot return.
     Complete,
     /// The new cluster and the crashed proxies never return, and an operator forces one rollback if necessary.
     WithoutNewCluster,
@@ -121,8 +125,10 @@ impl World {
         }
         let mut directives = self.proxies.iter().filter_map(|proxy| proxy.answer());
         let is_interrupted = directives.any(|it| it.forced_rollback() == ForcedRollback::Fencing);
+        let awaits_proxy =
+            self.history.is_new_cluster_replaced && self.proxies.iter().any(|it| !it.is_running());
         if let Some((local, _)) = self.newest_running_proxy()
-            && (recovery == Recovery::WithoutNewCluster || is_interrupted)
+            && (recovery == Recovery::WithoutNewCluster || is_interrupted || awaits_proxy)
             && let Some(fence) = self.fence_from(local)
         {
             let action = Action::Operator(fence);
@@ -158,12 +164,13 @@ impl World {
     /// A forced rollback may discard only the writes that precede it, and only in the generation that it fenced.
     pub(crate) fn record_forced_rollback(&mut self, committed: &Directive) {
         self.milestones.push(Milestone::ForcedRollbackCommitted);
-        if self
+        let is_current = self
             .pairing
             .takeover
             .as_ref()
-            .is_some_and(|it| it.generation == committed.generation)
-        {
+            .is_some_and(|it| it.generation == committed.generation);
+        // No proxy may have learned of the last generation of a replaced cluster.
+        if is_current || self.history.is_new_cluster_replaced {
             self.discard_writes_missing_from(Side::Old);
         }
     }
@@ -202,6 +209,11 @@ impl World {
             Some(Route::Paused | Route::Unregistered) => false,
         };
         match recovery {
+            Recovery::Complete if self.history.is_new_cluster_replaced => {
+                let newest = self.newest_running_proxy();
+                newest
+                    .is_none_or(|(_, newest)| listed(&newest).all(|proxy| self.serves_after_recovery(proxy)))
+            }
             Recovery::Complete => {
                 let is_idle = matches!(self.pairing.phase(), Phase::Following | Phase::Ended);
                 match Directive::of(&self.pairing) {
@@ -228,6 +240,7 @@ impl World {
         observe: &mut impl FnMut(&Action, &World),
     ) -> Result<(), Violation> {
         if recovery == Recovery::Complete
+            && !self.history.is_new_cluster_replaced
             && let Some(polled) = Directive::of(&self.pairing)
         {
             self.publish(polled.into());
@@ -252,7 +265,8 @@ impl World {
         {
             return Some(Action::Cluster(ClusterAction::Receive(request.clone())));
         }
-        if recovery == Recovery::Complete && self.pairing.is_active() {
+        let has_replicator = self.pairing.is_active() && !self.history.is_new_cluster_replaced;
+        if recovery == Recovery::Complete && has_replicator {
             let id = usize::try_from(self.pairing.follower).expect("the id is an index");
             self.replicator_actions(id, &mut |step| {
                 let action = Action::Replicator(id, step);

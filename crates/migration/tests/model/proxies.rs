@@ -28,6 +28,8 @@ pub(crate) struct Answers(pub(crate) [Option<Shared<Directive>>; 3]);
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum ProxyAction {
     Receive(Shared<Directive>),
+    /// Finds the recovered cluster, and decides on this directive.
+    Conclude(Shared<Directive>),
     Crash,
     /// Starts the process, which reaches at most one other proxy before it serves clients.
     Start {
@@ -94,6 +96,9 @@ impl World {
             return self.start_actions(index, offer);
         }
         offer(ProxyAction::Crash);
+        if self.history.is_new_cluster_replaced {
+            self.conclusions(index, offer);
+        }
         for directive in &self.directives {
             if self.accepts(proxy, directive) {
                 offer(ProxyAction::Receive(directive.clone()));
@@ -104,6 +109,7 @@ impl World {
     pub(crate) fn step_proxy(&mut self, index: usize, action: &ProxyAction) {
         match action {
             ProxyAction::Receive(directive) => self.adopt(index, directive.clone()),
+            ProxyAction::Conclude(directive) => self.publish_conclusion(directive),
             ProxyAction::Crash => self.proxies[index].route = None,
             ProxyAction::Start { peer } => self.start(index, *peer),
         }
@@ -142,10 +148,15 @@ impl World {
         }
         for peer in listed(&proxy.directive) {
             let other = &self.proxies[peer];
+            // A successor outranks later epochs, but says nothing about them.
+            let known = Directive {
+                successor: None,
+                ..(*other.directive).clone()
+            };
             let is_informed = proxy
                 .abandoned_by
                 .as_ref()
-                .is_none_or(|it| !it.supersedes(&other.directive));
+                .is_none_or(|it| !it.supersedes(&known));
             if other.is_running() && is_informed {
                 offer(ProxyAction::Start { peer: Some(peer) });
             }

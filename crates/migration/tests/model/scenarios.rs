@@ -67,6 +67,44 @@ fn forced_rollbacks_can_be_concurrent_or_interrupted() {
 }
 
 #[test]
+fn recovery_during_a_cutover_serves_the_clients() {
+    exhaust(
+        Scenario::new(Old, &[Cutover, Recover])
+            .faults(1, &[ProxyCrash])
+            .writes(1),
+        &[RecoveredClusterFollowed, CutoverUndoneAfterRecovery],
+    );
+}
+
+#[test]
+fn recovery_can_race_with_the_commands_that_follow_a_cutover() {
+    for command in [Rollback, ForceRollback, Finish] {
+        let scenario = Scenario::new(New, &[command, Recover]).faults(1, &[ProxyCrash]);
+        exhaust(scenario.writes(1), &[RecoveredClusterFollowed]);
+    }
+}
+
+#[test]
+fn random_walks_with_a_recovery_find_no_violation() {
+    let mut explorer = Explorer::default();
+    for seed in 0..1_000 {
+        let mut scenario = random_scenario(seed);
+        if scenario.members.is_empty() {
+            continue;
+        }
+        scenario.commands.push(Recover);
+        if let Err(counterexample) = explorer.walk(&scenario, seed) {
+            panic!("seed {seed}: {counterexample}");
+        }
+    }
+    explorer.assert_reached(&[
+        RecoveredClusterFollowed,
+        CutoverUndoneAfterRecovery,
+        RollbackCommitted,
+    ]);
+}
+
+#[test]
 fn cutovers_without_proxies_survive_delayed_alarms() {
     let scenario = Scenario::new(Old, &[Cutover, Cutover]).without_proxies();
     exhaust(

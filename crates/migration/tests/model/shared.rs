@@ -76,6 +76,9 @@ impl fmt::Debug for Shared<Directive> {
         if self.forced_rollback() != ForcedRollback::NotRequested {
             write!(f, " forced={:?}", self.forced_rollback())?;
         }
+        if self.successor.is_some() {
+            write!(f, " recovered")?;
+        }
         Ok(())
     }
 }

@@ -197,8 +197,10 @@ impl World {
         for index in 0..self.proxies.len() {
             self.proxy_actions(index, &mut |action| offer(Action::Proxy(index, action)));
         }
-        for id in 0..self.replicators.len() {
-            self.replicator_actions(id, &mut |action| offer(Action::Replicator(id, action)));
+        if !self.history.is_new_cluster_replaced {
+            for id in 0..self.replicators.len() {
+                self.replicator_actions(id, &mut |action| offer(Action::Replicator(id, action)));
+            }
         }
         actions
     }

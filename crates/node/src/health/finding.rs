@@ -274,7 +274,7 @@ causes! {
         "Start all members, and check that their volumes are mounted. If the data is lost, restore a backup.",
         server: "Start all members, and check that their data and backup volumes are mounted. If the data \
          is lost, run `quorate recover --source PATH` with a snapshot file or a backup location.";
-    /// The replica of a live migration is loading a snapshot. Only the server reports this cause and the following five.
+    /// The replica of a live migration is loading a snapshot. Only the server reports this cause and the following six.
     MigrationLoading = "migration_loading",
         "Start all members, and wait for the load to complete. The source keeps serving its clients.";
     /// The replicator of a live migration is not running, or reports a problem.
@@ -291,14 +291,18 @@ causes! {
          flags. Otherwise, remove these flags (see `quorate docs migration`).";
     /// The cluster is configured as a replica, but has its own data.
     MigrationSkipped = "migration_skipped",
-        "A recovery or restore also has this effect, because it ends a live migration. If this cluster should \
-         serve the clients, stop etcd and remove --replicate-from. If etcd serves them, \
-         keep clients away from this one, and replace it with a cluster that has empty data directories and a new \
-         backup location.";
+        "A recovery or restore ends a live migration. If Quorate was the source, run \
+         `quorate migrate finish --keep quorate`, which checks the proxies and prints the remaining steps. If etcd \
+         serves the clients, cancel the migration (`quorate docs migration canceling-a-live-migration`). To start \
+         again, use empty data directories and a new backup location.";
     /// A live migration has ended in favor of the other cluster.
     MigrationEnded = "migration_ended",
         "Stop this cluster. After a forced rollback, first save a snapshot of it, because it may have writes that \
          the other cluster lacks.";
+    /// A live migration has finished, but nothing accepts connections at the addresses that its clients use.
+    MigrationProxiesDown = "migration_proxies_down",
+        "Start the proxies, or restart the members on etcd's original client addresses. \
+         `quorate migrate finish` prints the steps.";
     /// A witness has helped to commit entries that only one full member has on disk.
     SingleCopy = "single_copy",
         "Losing that member's disk would lose acknowledged writes. Start, repair or add another full member, \

@@ -308,10 +308,11 @@ pub(super) fn warnings(plan: &Plan, survey: &Survey, setup: MemberSetup) -> Vec<
     let mut lines = Vec::new();
     if plan.rebuild().is_some() && setup.data == DataKind::MigratingKeyspace {
         lines.push(
-            "This plan ends the live migration (--replicate-from). The recovered cluster accepts writes, and nothing \
-             is replicated to or from etcd. If etcd is still the source, start this cluster with empty data \
-             directories and a new backup location instead. After a cutover, the proxies do not forward clients to a \
-             recovered cluster; see `quorate docs migration if-quorate-is-lost`."
+            "This plan ends the live migration (--replicate-from), and nothing is replicated to or from etcd \
+             afterward. If etcd is the source, the clients stay with it, so start this cluster with empty data \
+             directories and a new backup location instead. If Quorate is the source, the proxies forward the clients \
+             to the recovered cluster, and you can no longer roll back, even if etcd has newer writes; see \
+             `quorate docs migration if-quorate-is-lost`."
                 .to_owned(),
         );
     }

@@ -42,6 +42,9 @@ pub struct Report {
     /// How well the proxy is placed to renew etcd's leases.
     #[prost(enumeration = "Renewer", tag = "4")]
     pub renewer: i32,
+    /// True if the Quorate cluster of the directive has answered the proxy's last linearizable read.
+    #[prost(bool, tag = "5")]
+    pub has_serving_endpoint: bool,
 }
 
 /// A proxy's ability to renew etcd's leases, from worst to best.
@@ -206,14 +209,15 @@ pub async fn tunnel(address: &str, key: &Key, tunnel: Tunnel) -> Result<TcpStrea
     }
 }
 
-pub(crate) async fn contact(proxy: &Proxy, key: &Key, push: Option<&Directive>) -> Contact<Directive> {
-    match exchange(&proxy.address, key, push).await {
-        // Behind a load balancer, one proxy could otherwise confirm a fence for another.
-        Ok(report) if report.name == proxy.name && report.address == proxy.address => {
-            Contact::Reached(report.directive)
-        }
-        Ok(_) | Err(_) => Contact::Unreachable,
-    }
+async fn contact(proxy: &Proxy, key: &Key, push: Option<&Directive>) -> Contact<Directive> {
+    let report = report_of(proxy, key, push).await;
+    report.map_or(Contact::Unreachable, |it| Contact::Reached(it.directive))
+}
+
+pub(crate) async fn report_of(proxy: &Proxy, key: &Key, push: Option<&Directive>) -> Option<Report> {
+    let report = exchange(&proxy.address, key, push).await.ok()?;
+    // Behind a load balancer, one proxy could otherwise confirm a fence for another.
+    (report.name == proxy.name && report.address == proxy.address).then_some(report)
 }
 
 async fn call(address: &str, key: &Key, request: Request) -> Result<(Response, TcpStream), Error> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_migration::directive::ForcedRollback;
+use quorate_migration::directive::{ForcedRollback, Successor};
 use quorate_migration::{Contact, Phase, Side};
 use quorate_proxy::Health;
 use quorate_proxy::control::{self, Error, Tunnel};
@@ -49,6 +49,28 @@ async fn cutover_fences_existing_clients_and_holds_new_ones() {
     assert_eq!(a.push(&following).await, draining);
     a.push(&a.directive(4, Phase::Settling, Side::New)).await;
     expect_client(&a.quorate[0], 2).await;
+}
+
+#[tokio::test]
+async fn successor_takes_the_clients_from_a_replaced_cluster_that_still_answers() {
+    let mut a = Machine::new("a").await;
+    let server = a.start(a.directive(5, Phase::Following, Side::New)).await;
+    server.set_health(0, Health::Serving);
+    let mut client = a.client(1).await;
+    let _at_replaced = expect_client(&a.quorate[0], 1).await;
+
+    let mut ended = a.directive(5, Phase::Ended, Side::New);
+    ended.successor = Some(Successor {
+        number: 1,
+        cluster_id: 8,
+    });
+    assert_eq!(a.push(&ended).await, ended);
+
+    expect_closed(&mut client).await;
+    assert_eq!(State::read(a.directory.path()).unwrap().unwrap().directive, ended);
+    server.set_health(1, Health::Serving);
+    let _client = a.client(2).await;
+    expect_client(&a.quorate[1], 2).await;
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 //! - An operator's request raises the epoch, so the next heartbeat fails. The replicator then reads the pairing, and
 //!   starts over. It does the same after any store with an unknown outcome.
 
+mod audit;
 mod drain;
 mod hosted;
 mod prepare;
@@ -15,6 +16,7 @@ mod replicate;
 mod tests;
 mod voters;
 
+pub use audit::Audit;
 pub use hosted::host;
 pub(crate) use problems::{Job, Problems};
 

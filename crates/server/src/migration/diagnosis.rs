@@ -11,6 +11,7 @@ use quorate::NodeId;
 use quorate::health::{Cause, Effect, Finding};
 use quorate_kv::follow::Side;
 use quorate_kv::{AuthSwitch, Caller, Feature};
+use quorate_migration::recovery::Standing;
 
 use super::state::{Stage, State};
 use crate::background::beat::next_beat;
@@ -22,6 +23,9 @@ use crate::view;
 pub(crate) async fn report_findings(node: Arc<Node>) {
     let migration = &node.shared().migration;
     loop {
+        migration
+            .state
+            .send_if_modified(|state| state.notices.expire(Instant::now()));
         let state = migration.state();
         let mut findings = Vec::new();
         if node.is_current() && !node.is_witness() {
@@ -32,8 +36,9 @@ pub(crate) async fn report_findings(node: Arc<Node>) {
             findings.extend(of_load(&state));
         }
         node.replica().set_findings("migration", findings);
-        if state.stage() == Stage::Absent {
-            migration.wait_for(|state| state.stage() != Stage::Absent).await;
+        let has_news = |state: &State| state.stage() != Stage::Absent || !state.notices.is_empty();
+        if !has_news(&state) {
+            migration.wait_for(has_news).await;
         }
         next_beat(CHECK_EVERY).await;
     }
@@ -41,11 +46,8 @@ pub(crate) async fn report_findings(node: Arc<Node>) {
 
 fn of_cluster(state: &State, now: Instant) -> Option<Finding> {
     let (cause, detail) = match state.stage() {
-        Stage::Absent | Stage::Finished => return None,
-        Stage::Skipped => (
-            Cause::MigrationSkipped,
-            "ignores --replicate-from because it has its own data, and accepts writes that etcd does not receive",
-        ),
+        Stage::Absent | Stage::Skipped => return of_unpaired_cluster(state),
+        Stage::Finished => return None,
         Stage::Retired => (
             Cause::MigrationEnded,
             "is a read-only replica that is no longer updated, because its live migration has ended",
@@ -69,6 +71,24 @@ fn of_cluster(state: &State, now: Instant) -> Option<Finding> {
         Stage::FirstLoad | Stage::Reload | Stage::Replicating => return None,
     };
     Some(Finding::new(None, cause, Effect::Warning, detail))
+}
+
+/// A proxy that keeps clients away is reported even without the flag, because removing that does not help them.
+fn of_unpaired_cluster(state: &State) -> Option<Finding> {
+    let detail = match state.notices.worst() {
+        Some(notice) if notice.standing() != Standing::Forwarding => {
+            format!("has left its live migration, and {}", notice.describe())
+        }
+        Some(_) | None if !state.has_flag => return None,
+        Some(_) => RECOVERED.to_owned(),
+        None => OWN_DATA.to_owned(),
+    };
+    Some(Finding::new(
+        None,
+        Cause::MigrationSkipped,
+        Effect::Warning,
+        detail,
+    ))
 }
 
 fn failure(state: &State, now: Instant) -> &'static str {
@@ -266,6 +286,10 @@ fn known_state(node: &Node) -> Option<State> {
 
 pub(super) const READ_ONLY: &str =
     "this cluster rejects writes because it is a read-only replica of another cluster (live migration)";
+const RECOVERED: &str = "was recovered, and serves the clients through the proxies. The last steps of its live \
+    migration remain to be done";
+const OWN_DATA: &str =
+    "ignores --replicate-from because it has its own data, and accepts writes that etcd does not receive";
 const LOGIN_REJECTED: &str = "etcd rejects the replicator's credentials. Set --replicate-user and \
     --replicate-password-file, or --replicate-cert, to a current etcd user with the root role, and restart Quorate's \
     members. Then restart any proxies with those credentials. Until replication resumes, Quorate keeps the previous \

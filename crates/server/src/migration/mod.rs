@@ -6,6 +6,7 @@
 //! - [`hosting`] chooses the member that runs the replicator, and connects the two.
 //! - [`credentials`], [`throttle`] and [`retention`] keep a rollback possible while this cluster is the source.
 //! - [`proxies`] accounts for the proxies through which clients connect.
+//! - [`notices`] hears from those proxies after a recovery, which leaves no pairing.
 //!
 //! Without a migration, a request only reads two flags, and no task of this module wakes up.
 
@@ -13,6 +14,7 @@ pub(crate) mod access;
 mod credentials;
 pub(crate) mod diagnosis;
 pub(crate) mod hosting;
+pub(crate) mod notices;
 pub(crate) mod proxies;
 pub(crate) mod retention;
 mod state;
@@ -25,6 +27,7 @@ use std::time::Instant;
 use quorate_kv::Keyspace;
 use tokio::sync::watch;
 
+use self::notices::Notices;
 use self::retention::Retention;
 use self::state::{Stage, State};
 use self::throttle::Throttle;
@@ -53,6 +56,7 @@ impl Migration {
             is_empty: true,
             pairing: None,
             heartbeat_at: Instant::now(),
+            notices: Notices::default(),
         };
         Migration {
             has_flag: state.has_flag,

@@ -1,4 +1,5 @@
-//! Keeps clients behind the proxies, and keeps the limits per address from treating them as one client.
+//! Keeps clients behind the proxies, keeps the limits per address from treating them as one client, and reports if they
+//! cannot connect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -7,12 +8,15 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::RwLock;
+use quorate::health::{Cause, Effect, Finding};
 use quorate_etcd_api::OWN_MEMBER_URLS;
 use quorate_etcd_api::etcdserverpb::Member;
 use quorate_kv::follow::{Proxy, Side};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::{Request, Status};
 
+use super::state::Stage;
 use crate::node::Node;
 
 /// Replaces the members' client URLs with those of the proxies, while this cluster is the source.
@@ -109,8 +113,42 @@ async fn resolve(proxy: &Proxy) -> Option<(String, Vec<IpAddr>)> {
     Some((proxy.address.clone(), addresses.collect()))
 }
 
+/// Reports if no proxy's address accepts connections after the migration has finished. Never returns.
+///
+/// Until then, the replicator reports the proxies. Afterward, members take over their addresses one at a time.
+pub(crate) async fn probe_addresses(node: Arc<Node>) {
+    let migration = &node.shared().migration;
+    loop {
+        migration.wait_for(|state| state.stage() == Stage::Finished).await;
+        let proxies = migration.state().proxies().to_vec();
+        let is_down = !proxies.is_empty() && !accepts_connections(&proxies).await;
+        let detail = "cannot be reached at etcd's original client addresses, because no proxy is running";
+        let finding =
+            is_down.then(|| Finding::new(None, Cause::MigrationProxiesDown, Effect::Warning, detail));
+        node.replica().set_findings(PROBE_TOPIC, Vec::from_iter(finding));
+
+        tokio::select! {
+            () = migration.wait_for(|state| state.stage() != Stage::Finished) => {
+                node.replica().set_findings(PROBE_TOPIC, Vec::new());
+            }
+            () = tokio::time::sleep(PROBE_EVERY) => {}
+        }
+    }
+}
+
+async fn accepts_connections(proxies: &[Proxy]) -> bool {
+    for proxy in proxies {
+        if let Ok(Ok(_)) = timeout(LOOKUP_TIMEOUT, TcpStream::connect(&proxy.address)).await {
+            return true;
+        }
+    }
+    false
+}
+
 /// A proxy on the member's machine may connect from these addresses instead of its registered one.
 const LOOPBACK: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
+const PROBE_TOPIC: &str = "migration proxies";
+const PROBE_EVERY: Duration = Duration::from_secs(2);
 const RESOLVE_EVERY: Duration = Duration::from_secs(10);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use quorate_kv::Revision;
 use quorate_kv::follow::{Pairing, Phase, Proxy, Side, Takeover};
 
+use super::notices::Notices;
+
 /// The facts about a migration that one member knows.
 #[derive(Clone)]
 pub(super) struct State {
@@ -15,6 +17,7 @@ pub(super) struct State {
     pub(super) pairing: Option<Pairing>,
     /// The time at which the member applied the last heartbeat, or else the time of its start.
     pub(super) heartbeat_at: Instant,
+    pub(super) notices: Notices,
 }
 
 /// The progress of a migration.
@@ -95,7 +98,11 @@ impl State {
     }
 
     pub(super) fn source(&self) -> Side {
-        self.pairing.as_ref().map_or(Side::Old, Pairing::source)
+        match &self.pairing {
+            Some(pairing) => pairing.source(),
+            None if self.notices.proxies().is_empty() => Side::Old,
+            None => Side::New,
+        }
     }
 
     /// Returns the takeover if it is active, and this cluster is its source.
@@ -156,6 +163,9 @@ impl State {
 
     /// The proxies that forward clients to this cluster, or may begin to at any moment.
     pub(super) fn proxies(&self) -> &[Proxy] {
+        if self.stage() == Stage::Skipped {
+            return self.notices.proxies();
+        }
         let is_in_use = matches!(self.stage(), Stage::Replicating | Stage::Finished);
         self.takeover()
             .filter(|_| is_in_use)
@@ -191,6 +201,7 @@ pub(super) mod tests {
             is_empty: false,
             pairing: Some(pairing),
             heartbeat_at: Instant::now(),
+            notices: Notices::default(),
         }
     }
 

@@ -8,11 +8,13 @@ use bytes::Bytes;
 use quorate_etcd_api::EtcdError;
 use quorate_kv::follow::{FollowEntry, Pairing};
 use quorate_kv::{Command, UserName};
+use quorate_migration::recovery::{Notice, Origin};
 use tonic::{Request, Response, Status};
 
 use crate::auth::session;
 use crate::keyspace::machine::Query;
 use crate::migration::access::still_loading;
+use crate::migration::notices;
 use crate::node::{Node, answer};
 use crate::services::RpcResult;
 use crate::translate;
@@ -67,6 +69,14 @@ impl Follow {
         let outcome = outcome.map_err(|error| translate::propose_failed(&error))?;
         outcome.result.map_err(translate::refused)?;
         Ok(Response::new(outcome.revision.0))
+    }
+
+    /// Records a proxy's notice, and returns how this cluster was created. It fails without a quorum.
+    pub(crate) async fn origin(&self, request: Request<Notice>) -> RpcResult<Origin> {
+        self.node.confirm_current().await?;
+        self.check_root(&request).await?;
+        let origin = notices::exchange(&self.node, request.into_inner()).await?;
+        Ok(Response::new(origin))
     }
 
     /// Returns a user's password hash, which is empty if there is none. Only this process's replicator may call it.

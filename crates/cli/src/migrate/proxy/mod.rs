@@ -8,6 +8,7 @@ mod discovery;
 mod leases;
 mod polling;
 mod registration;
+mod succession;
 
 use crate::{logging, process};
 use anyhow::Context;

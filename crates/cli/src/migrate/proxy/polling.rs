@@ -2,10 +2,11 @@
 //! which endpoints can serve clients.
 
 use super::registration::register_again;
-use super::{Options, RETRY_INTERVAL};
+use super::{Options, RETRY_INTERVAL, succession};
 use anyhow::{Context, bail};
 use futures::future::select_all;
 use quorate_migration::directive::{Directive, Route};
+use quorate_migration::recovery::{Origin, Standing};
 use quorate_migration::{Pairing, Phase, Side};
 use quorate_proxy::control::Key;
 use quorate_proxy::enrollment::leads_to_etcd;
@@ -24,6 +25,13 @@ struct Poller<'a> {
     /// `--pair-again` applies only to this pairing, so that two clusters cannot take the proxy from each other.
     first_key: Key,
     registering: Mutex<()>,
+}
+
+/// An endpoint's answer.
+struct Answer {
+    pairing: Pairing,
+    /// Present if the cluster takes no part in a migration with proxies, as after a recovery.
+    origin: Option<Origin>,
 }
 
 /// Gives the proxy a chance to learn that it was abandoned, or that an endpoint is wrong, before it serves clients.
@@ -78,7 +86,7 @@ impl<'a> Poller<'a> {
         let url = &self.server.config().new_endpoints[index].url;
         loop {
             let outcome = match self.read(index, &member).await {
-                Ok(pairing) => self.check_registration(&member, pairing).await,
+                Ok(answer) => self.act_on(index, &member, answer).await,
                 Err(error) => {
                     Err(error).context("cannot read the migration state, and keeping the current route")
                 }
@@ -96,21 +104,39 @@ impl<'a> Poller<'a> {
         }
     }
 
-    async fn read(&self, index: usize, member: &Cluster) -> Result<Pairing, Error> {
-        let outcome = member.pairing().await;
-        let key = self.server.state().key;
-        let health = match &outcome {
-            Ok(pairing) if Key::of(pairing).as_ref() == Some(&key) => Health::Serving,
-            Ok(_) => Health::Foreign,
-            Err(error) if error.is_unimplemented() => Health::Foreign,
-            Err(_) => Health::Unknown,
-        };
-        self.server.set_health(index, health);
-        let pairing = outcome?;
-        if let Some(directive) = Directive::of(&pairing).filter(|_| health == Health::Serving) {
-            self.server.adopt(&key, directive).await;
+    async fn read(&self, index: usize, member: &Cluster) -> Result<Answer, Error> {
+        let pairing = member.pairing().await.inspect_err(|error| {
+            let health = if error.is_unimplemented() {
+                Health::Foreign
+            } else {
+                Health::Unknown
+            };
+            self.server.set_health(index, health);
+        })?;
+        let state = self.server.state();
+        let mut origin = None;
+        if let Some(directive) = Directive::of(&pairing) {
+            let is_own =
+                Key::of(&pairing).as_ref() == Some(&state.key) && state.directive.successor.is_none();
+            if is_own {
+                self.server.set_health(index, Health::Serving);
+                self.server.adopt(&state.key, directive).await;
+            } else {
+                self.server.set_health(index, Health::Foreign);
+            }
+        } else {
+            origin = succession::examine(self.server, index, member).await;
         }
-        Ok(pairing)
+        Ok(Answer { pairing, origin })
+    }
+
+    async fn act_on(&self, index: usize, member: &Cluster, answer: Answer) -> anyhow::Result<()> {
+        if let Some(origin) = &answer.origin
+            && succession::conclude(self.server, index, member, origin).await? == Standing::Forwarding
+        {
+            return Ok(());
+        }
+        self.check_registration(member, answer.pairing).await
     }
 
     async fn check_registration(&self, member: &Cluster, pairing: Pairing) -> anyhow::Result<()> {
@@ -124,13 +150,8 @@ impl<'a> Poller<'a> {
                 return Ok(());
             }
         } else if !leads_to_etcd(&state.directive) {
-            let remedy = if state.directive.phase() == Phase::Ended {
-                "stop the proxy and let Quorate serve its addresses if that cluster was restored"
-            } else {
-                "see `quorate docs migration if-quorate-is-lost` if that cluster was lost or recovered"
-            };
             bail!(
-                "not forwarding clients to it, because it is not the Quorate cluster of this migration; correct --endpoints, or {remedy}"
+                "not forwarding clients to it, because it is not the Quorate cluster of this migration; correct --endpoints, or see `quorate docs migration if-quorate-is-lost` if that cluster was lost"
             );
         } else if !self.options.pair_again || state.key != self.first_key {
             bail!(

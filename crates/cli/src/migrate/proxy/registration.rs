@@ -203,4 +203,5 @@ fn is_transient(error: &anyhow::Error) -> bool {
         )
 }
 
-const NO_TAKEOVER: &str = "the Quorate cluster was not started with --replicate-from; check --endpoints";
+const NO_TAKEOVER: &str = "the Quorate cluster was not started with --replicate-from, or a recovery has ended its \
+    migration; check --endpoints, or let the cluster that you keep listen on etcd's original addresses";

@@ -165,6 +165,7 @@ pub(super) const METHODS: &[ServiceEntry] = &[
         &[
             ("Read", unary!(follow.read), Decided),
             ("Propose", unary!(follow.propose), Decided),
+            ("Origin", unary!(follow.origin), Decided),
             ("PasswordHash", unary!(follow.password_hash), Decided),
         ],
     ),
