@@ -1,9 +1,10 @@
 """A replica that differs from etcd in its leases, alarms or settings is repaired or reported."""
 
+import signal
 from collections.abc import Callable
 
 from live_migration import Migration, Security
-from migration_checks import assert_same_data
+from migration_checks import assert_same_data, preflight_errors
 from migration_data import has_key, put
 
 
@@ -23,6 +24,40 @@ def test_longer_ttl_in_etcd_blocks_neither_rollback_nor_cutover(single: Migratio
     single.wait("the corrected TTL", lambda: quorate.call("lease/timetolive", {"ID": 7})["grantedTTL"] == "800")
     single.cutover()
     assert has_key(quorate, "leased")
+
+
+def test_shorter_ttl_in_etcd_fails_the_check_of_a_rollback(single: Migration) -> None:
+    etcd, quorate, _ = single.machine(0)
+    etcd.call("lease/grant", {"ID": 7, "TTL": 700})
+    single.cutover()
+    etcd.stop()
+    quorate.call("lease/revoke", {"ID": 7})
+    quorate.call("lease/grant", {"ID": 7, "TTL": 800})
+    single.start(etcd)
+    single.wait_until_verified()
+
+    [error] = preflight_errors(single)
+
+    assert "lease 7 has a TTL of 700s in etcd but 800s in Quorate" in error["problem"]
+    quorate.call("lease/revoke", {"ID": 7})
+    single.wait_until_ready()
+    single.rollback()
+
+
+def test_cutover_corrects_a_ttl_that_changed_unnoticed(single: Migration) -> None:
+    etcd, quorate, _ = single.machine(0)
+    etcd.call("lease/grant", {"ID": 7, "TTL": 700})
+    single.wait("the replicated lease", lambda: quorate.call("lease/leases", {}).get("leases"))
+    # Unlike a restart, a pause does not make the replicator compare the leases.
+    quorate.freeze()
+    etcd.call("lease/revoke", {"ID": 7})
+    etcd.call("lease/grant", {"ID": 7, "TTL": 800})
+    quorate.send(signal.SIGCONT)
+    single.wait_until_ready()
+
+    single.cutover()
+
+    assert quorate.call("lease/timetolive", {"ID": 7})["grantedTTL"] == "800"
 
 
 def test_no_snapshot_is_downloaded_during_an_alarm(single: Migration) -> None:

@@ -153,7 +153,7 @@ fn is_login_failure(message: &str) -> bool {
     has_auth_prefix || errors.iter().any(|error| message.contains(error.message()))
 }
 
-/// The beginning of the message of [`Error::blocked`]. Members of different releases exchange it, so it must not change.
+/// The beginning of the message of [`Error::blocked`]. Different releases exchange it, so it must not change.
 pub(crate) const BLOCKED: &str = "the migration is blocked";
 
 /// The remedy for a replica that replication cannot repair.

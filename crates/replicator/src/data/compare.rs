@@ -28,7 +28,7 @@ struct Page {
 }
 
 /// A lease with a different TTL in each cluster. Its ID was reused, or etcd raised the TTL to its own minimum.
-pub(super) struct TtlMismatch {
+pub(crate) struct TtlMismatch {
     pub(super) id: LeaseId,
     pub(super) old_ttl: i64,
     new_ttl: i64,
@@ -146,7 +146,7 @@ impl Pair {
             .try_for_each(|mismatch| mismatch.check(&pairing))
     }
 
-    pub(super) async fn ttl_mismatches(&self) -> Result<Vec<TtlMismatch>> {
+    pub(crate) async fn ttl_mismatches(&self) -> Result<Vec<TtlMismatch>> {
         let ids = self.new.leases().await?;
         let mut mismatches = Vec::new();
         for page in Vec::from_iter(ids).chunks(PAGE_LEASES) {
@@ -192,13 +192,12 @@ impl TtlMismatch {
         let TtlMismatch { id, old_ttl, new_ttl } = *self;
         // A lease that expires later is safe for its holder, and etcd cannot change the TTL of an existing lease.
         let is_extended = old_ttl > new_ttl && old_ttl != PLACEHOLDER_TTL_SECS;
-        let remedy = match (&pairing.takeover, pairing.source()) {
-            (Some(_), Side::New) if is_extended => return Ok(()),
-            (Some(_), Side::Old) => "the replicator corrects this automatically, so retry in a few seconds",
-            (Some(_), Side::New) | (None, _) => "revoke the lease or wait for it to expire",
-        };
+        if is_extended && pairing.takeover.is_some() && pairing.source() == Side::New {
+            return Ok(());
+        }
         Err(Error::Failed(format!(
-            "lease {:x} has a TTL of {old_ttl}s in the old cluster but {new_ttl}s in the new cluster; {remedy}",
+            "lease {:x} has a TTL of {old_ttl}s in the old cluster but {new_ttl}s in the new cluster; revoke the lease \
+             or wait for it to expire",
             id.0
         )))
     }

@@ -99,6 +99,24 @@ pub(super) async fn replication(pair: &Pair, first: &Pairing, to: Side) -> (Repl
     (Replication::between(first, &latest, goal), latest.problems)
 }
 
+/// Describes a lease because of which the replicator would abort the request. Other failures have their own findings.
+pub(super) async fn lease_conflict(pair: &Pair, pairing: &Pairing) -> Option<String> {
+    if pairing.is_incomplete() {
+        return None;
+    }
+    let comparison = async {
+        match pairing.source() {
+            // A cutover corrects the replica's TTLs.
+            Side::Old => pair.ttl_mismatches().await.map(drop),
+            Side::New => pair.compare_leases().await,
+        }
+    };
+    match timeout(DEADLINE, comparison).await {
+        Ok(Err(Error::Failed(conflict))) => Some(conflict),
+        Ok(_) | Err(_) => None,
+    }
+}
+
 async fn cluster(cluster: &Cluster, to: Side) -> Result<ClusterFacts, Outage> {
     // The first attempt can fail because of a single member. The second one then uses another.
     let read = async {

@@ -16,7 +16,7 @@ mod probe;
 
 use quorate_migration::{Pairing, Side};
 
-use crate::Pair;
+use crate::{Error, Pair};
 pub use findings::{Finding, Findings, Kind, Severity};
 pub use probe::leads_to_proxy;
 
@@ -33,10 +33,17 @@ pub struct Request {
 
 /// Checks a request before it is stored.
 pub async fn preview(pair: &Pair, pairing: &Pairing, request: &Request) -> Findings {
-    let replication = gather::replication(pair, pairing, request.to);
-    let (mut facts, (replication, problems)) =
-        tokio::join!(gather::facts(pair, pairing, request.to), replication);
+    let (mut facts, (replication, mut problems), lease_conflict) = tokio::join!(
+        gather::facts(pair, pairing, request.to),
+        gather::replication(pair, pairing, request.to),
+        gather::lease_conflict(pair, pairing),
+    );
     facts.replication = replication;
+    if let Some(conflict) = lease_conflict {
+        // The replicator compares the leases only every few minutes, but it may have found the same conflict.
+        problems.retain(|problem| *problem != conflict);
+        problems.push(Error::blocked(&conflict).to_string());
+    }
     let pairing = Pairing {
         problems,
         ..pairing.clone()
