@@ -267,7 +267,7 @@ etcd_cannot_return() {
 }
 
 backed_up_revision() {
-    quorate backup list "$backups" --key-file "$scratch/1/cluster.conf" -w json | grep -o '"revision": *[0-9]*' |
+    quorate backup list "$backups" --key-file "$scratch/1/cluster.conf" --output json | grep -o '"revision": *[0-9]*' |
         tr -dc '0-9\n' | sort -n | tail -1
 }
 
