@@ -46,6 +46,15 @@ def test_revisions_that_exceed_a_request_are_replicated_in_both_directions(singl
     assert_same_data(single)
 
 
+def test_key_that_one_transaction_deletes_puts_and_deletes_again(single: Migration) -> None:
+    member = single.etcd.listed[0]
+    for move_clients in (single.cutover, single.rollback):
+        put(member, "key")
+        transact(member, [delete_op(b"key", b"\0"), nested([put_op(b"key")]), nested([delete_op(b"key")])])
+        move_clients()
+    assert_same_data(single)
+
+
 @pytest.mark.parametrize("etcd_limit", [42, 128])
 def test_quorate_may_allow_more_operations(new_migration: Callable[..., Migration], etcd_limit: int) -> None:
     migration = new_migration()

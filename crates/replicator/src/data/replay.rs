@@ -24,6 +24,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tokio::try_join;
+use tonic::Code;
 
 pub(super) struct Replay<'a> {
     progress: Rc<RefCell<Progress>>,
@@ -201,7 +202,7 @@ impl<'a> Replay<'a> {
             self.write_compact().await?;
         } else if let Err(error) = self.write(count, Form::Plain).await {
             if error.exceeded_limit().is_none() {
-                return Err(error);
+                return Err(self.explain_rejection(error));
             }
             // etcd has applied the revisions before the rejected one.
             self.verify_replica().await?;
@@ -221,7 +222,7 @@ impl<'a> Replay<'a> {
             return Ok(());
         };
         let (flag, sufficient) = match error.exceeded_limit() {
-            None => return Err(error),
+            None => return Err(self.explain_rejection(error)),
             Some(Limit::RequestBytes) => ("--max-request-bytes", sufficient_bytes(&self.queue[0])),
             Some(Limit::TxnOps) => ("--max-txn-ops", MAX_OPERATIONS),
         };
@@ -231,6 +232,17 @@ impl<'a> Replay<'a> {
             self.verified + 1,
             self.replica
         )))
+    }
+
+    /// A request that the replica considers invalid fails in every retry, so the preflight check must not pass.
+    fn explain_rejection(&self, error: Error) -> Error {
+        if !matches!(&error, Error::Request { status, .. } if status.code() == Code::InvalidArgument) {
+            return error;
+        }
+        Error::blocked(&format!(
+            "a revision after {} cannot be replicated ({error}); {RESTORE}",
+            self.verified
+        ))
     }
 
     /// Writes and verifies the first `count` queued revisions.

@@ -72,11 +72,15 @@ struct Builder<'a> {
 impl Builder<'_> {
     async fn operations(&self, changes: &[KeyValue]) -> Result<Vec<Op>> {
         let short_lived = put_and_then_deleted(changes);
+        let mut remaining_puts = self.puts.clone();
         let mut ops = Vec::new();
         let mut rest = changes;
         while let Some(first) = rest.first() {
             let key = first.key.clone();
-            let count = if short_lived.contains(&key) {
+            let count = if is_deletion(first) && remaining_puts.contains(&key) {
+                ops.push(delete(KeyRange::From(key)));
+                prefix_while(rest, continues_range).len()
+            } else if short_lived.contains(&key) {
                 let op = if is_deletion(first) {
                     delete(KeyRange::Single(key))
                 } else {
@@ -91,9 +95,6 @@ impl Builder<'_> {
                 let puts = stream::iter(run).map(|change| self.put(change));
                 ops.extend(puts.buffered(CONCURRENT_READS).try_collect::<Vec<_>>().await?);
                 run.len()
-            } else if self.puts.contains(&key) {
-                ops.push(delete(KeyRange::From(key)));
-                prefix_while(rest, continues_range).len()
             } else {
                 let run = prefix_while(rest, |last, next| {
                     continues_range(last, next) && !self.puts.contains(&next.key)
@@ -101,6 +102,9 @@ impl Builder<'_> {
                 ops.extend(self.deletions(run).await?);
                 run.len()
             };
+            for put in rest[..count].iter().filter(|change| !is_deletion(change)) {
+                remaining_puts.remove(&put.key);
+            }
             rest = &rest[count..];
         }
         Ok(ops)
