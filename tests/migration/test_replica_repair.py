@@ -44,7 +44,7 @@ def test_shorter_ttl_in_etcd_fails_the_check_of_a_rollback(single: Migration) ->
     single.rollback()
 
 
-def test_cutover_corrects_a_ttl_that_changed_unnoticed(single: Migration) -> None:
+def test_ttl_that_changed_unnoticed_fails_the_check_of_a_cutover(single: Migration) -> None:
     etcd, quorate, _ = single.machine(0)
     etcd.call("lease/grant", {"ID": 7, "TTL": 700})
     single.wait("the replicated lease", lambda: quorate.call("lease/leases", {}).get("leases"))
@@ -53,11 +53,13 @@ def test_cutover_corrects_a_ttl_that_changed_unnoticed(single: Migration) -> Non
     etcd.call("lease/revoke", {"ID": 7})
     etcd.call("lease/grant", {"ID": 7, "TTL": 800})
     quorate.send(signal.SIGCONT)
+
+    [error] = preflight_errors(single)
+
+    assert "lease 7 has a TTL of 800s in etcd but 700s in Quorate" in error["problem"]
+    etcd.call("lease/revoke", {"ID": 7})
     single.wait_until_ready()
-
     single.cutover()
-
-    assert quorate.call("lease/timetolive", {"ID": 7})["grantedTTL"] == "800"
 
 
 def test_no_snapshot_is_downloaded_during_an_alarm(single: Migration) -> None:

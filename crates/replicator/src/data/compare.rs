@@ -28,7 +28,7 @@ struct Page {
 }
 
 /// A lease with a different TTL in each cluster. Its ID was reused, or etcd raised the TTL to its own minimum.
-pub(crate) struct TtlMismatch {
+pub(super) struct TtlMismatch {
     pub(super) id: LeaseId,
     pub(super) old_ttl: i64,
     new_ttl: i64,
@@ -146,7 +146,7 @@ impl Pair {
             .try_for_each(|mismatch| mismatch.check(&pairing))
     }
 
-    pub(crate) async fn ttl_mismatches(&self) -> Result<Vec<TtlMismatch>> {
+    pub(super) async fn ttl_mismatches(&self) -> Result<Vec<TtlMismatch>> {
         let ids = self.new.leases().await?;
         let mut mismatches = Vec::new();
         for page in Vec::from_iter(ids).chunks(PAGE_LEASES) {
@@ -192,12 +192,15 @@ impl TtlMismatch {
         let TtlMismatch { id, old_ttl, new_ttl } = *self;
         // A lease that expires later is safe for its holder, and etcd cannot change the TTL of an existing lease.
         let is_extended = old_ttl > new_ttl && old_ttl != PLACEHOLDER_TTL_SECS;
-        if is_extended && pairing.takeover.is_some() && pairing.source() == Side::New {
-            return Ok(());
-        }
+        let remedy = match (&pairing.takeover, pairing.source()) {
+            (Some(_), Side::New) if is_extended => return Ok(()),
+            (Some(_), Side::Old) => {
+                "revoke the lease, or wait up to ten minutes until the replicator has corrected it"
+            }
+            (Some(_), Side::New) | (None, _) => "revoke the lease or wait for it to expire",
+        };
         Err(Error::Failed(format!(
-            "lease {:x} has a TTL of {old_ttl}s in the old cluster but {new_ttl}s in the new cluster; revoke the lease \
-             or wait for it to expire",
+            "lease {:x} has a TTL of {old_ttl}s in the old cluster but {new_ttl}s in the new cluster; {remedy}",
             id.0
         )))
     }

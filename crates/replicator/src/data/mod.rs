@@ -153,19 +153,14 @@ impl<'a> Replication<'a> {
         self.compare_keys_if(|progress| unix_time().abs_diff(progress.compared_at) >= COMPARE_EVERY_SECS)
             .await?;
         if self.are_leases_due.get() && !self.is_loading.get() {
-            self.reconcile_leases().await?;
+            if self.loads_snapshots() {
+                self.correct_ttls().await?;
+            } else {
+                self.pair.compare_leases().await?;
+            }
             self.are_leases_due.set(false);
         }
         Ok(())
-    }
-
-    /// Corrects the replica's TTLs where that is possible. Fails if a lease rules out the next cutover or rollback.
-    pub(crate) async fn reconcile_leases(&self) -> Result<()> {
-        if self.loads_snapshots() {
-            self.correct_ttls().await
-        } else {
-            self.pair.compare_leases().await
-        }
     }
 
     async fn with_replay(&self, work: impl AsyncFnOnce(&mut Replay<'a>) -> Result<()>) -> Result<()> {

@@ -56,7 +56,7 @@ impl Driver<'_> {
         self.data().verify().await?;
         source.forget_passwords();
         self.copy_users().await?;
-        self.data().reconcile_leases().await?;
+        self.pair.compare_leases().await?;
 
         self.reduce_lag().await?;
         if source.side == Side::Old {

@@ -104,14 +104,7 @@ pub(super) async fn lease_conflict(pair: &Pair, pairing: &Pairing) -> Option<Str
     if pairing.is_incomplete() {
         return None;
     }
-    let comparison = async {
-        match pairing.source() {
-            // A cutover corrects the replica's TTLs.
-            Side::Old => pair.ttl_mismatches().await.map(drop),
-            Side::New => pair.compare_leases().await,
-        }
-    };
-    match timeout(DEADLINE, comparison).await {
+    match timeout(DEADLINE, pair.compare_leases()).await {
         Ok(Err(Error::Failed(conflict))) => Some(conflict),
         Ok(_) | Err(_) => None,
     }
