@@ -73,6 +73,14 @@ def test_finish_without_etcd_says_that_it_was_not_checked(single: Migration) -> 
     assert "Quorate stays in service" in output
 
 
+def test_etcd_that_refuses_the_check_stops_finish(new_migration: Callable[..., Migration]) -> None:
+    migration = new_migration(security=Security.PASSWORDS).begin()
+    migration.cutover()
+    private(migration.etcd.listed[0]).call("auth/user/changepw", {"name": "root", "password": "changed"})
+
+    assert "--discard-writes etcd" in migration.migrate("finish", "--yes", code=1).text
+
+
 def test_finished_migration_without_proxies_is_not_healthy(single: Migration) -> None:
     proxy = single.proxies.listed[0]
     single.cutover()

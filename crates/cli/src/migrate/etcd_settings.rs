@@ -16,13 +16,13 @@ use std::path::{Path, PathBuf};
 pub(crate) struct Options {
     /// The server that will use the settings
     #[arg(value_enum)]
-    user: User,
+    server: Server,
     /// Process ID of etcd
     pid: u32,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum User {
+enum Server {
     /// All settings. A variable that etcd has but ignores is printed with an empty value
     Etcd,
     /// The settings that carry over to Quorate. Fails if Quorate would not start with them
@@ -39,7 +39,7 @@ pub(super) fn run(options: &Options) -> anyhow::Result<()> {
     };
     let directory = fs::read_link(process.join("cwd")).context("cannot examine etcd's process")?;
     let mut settings = effective(&read("environ")?, &read("cmdline")?, &directory)?;
-    if let User::Quorate = options.user {
+    if let Server::Quorate = options.server {
         settings = for_quorate(settings)?;
     }
     let entries = settings.iter().map(|(name, value)| format!("{name}={value}\0"));

@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use quorate_ctl::output;
 use quorate_migration::{Pairing, Phase, Side, requests};
 use quorate_replicator::preflight::{cluster_name, name_clusters};
-use quorate_replicator::{Audit, Pair};
+use quorate_replicator::{Audit, Error, Pair};
 
 /// The operator's expectations.
 #[derive(Args)]
@@ -98,11 +98,20 @@ async fn check_replica(pair: &Pair, pairing: &Pairing, choice: &Choice) -> anyho
     let source = cluster_name(pairing.source());
     let replica = cluster_name(pairing.source().other());
     output::print_to_stderr(&format!("Checking that {source} has all writes of {replica}."));
+    let unchecked =
+        |error: &Error| format!("{replica} could not be checked for writes that {source} lacks ({error})");
     let warning = match pair.audit_replica(pairing).await {
         Audit::Contained => return Ok(()),
-        Audit::Unchecked(error) => format!(
-            "{replica} could not be checked for writes that {source} lacks ({error}); keep its data directories"
-        ),
+        Audit::Unreachable(error) => format!("{}; keep its data directories", unchecked(&error)),
+        Audit::Failed(error) => {
+            ensure!(
+                choice.discard_writes.is_some(),
+                "{}. Nothing was changed. Fix that and retry, or run this command with --discard-writes {}",
+                name_clusters(&unchecked(&error)),
+                replica.to_lowercase()
+            );
+            unchecked(&error)
+        }
         Audit::Diverged { revision, difference } => {
             let extent = revision.map_or_else(String::new, |it| extent(pairing.equal_revision, it));
             let writes = format!("writes that {source} lacks{extent}: {difference}");

@@ -44,7 +44,7 @@ pub(super) async fn kept_cluster(flags: &ClusterFlags) -> anyhow::Result<Option<
     loop {
         let notices = collect(&members, origin.cluster_id).await;
         let missing = missing_proxies(&notices);
-        let outcome = judge(&notices);
+        let outcome = conclude(&notices);
         let is_complete = outcome.is_ok() && missing.is_empty();
         if is_complete || started.elapsed() > TIMEOUT {
             if !missing.is_empty() {
@@ -81,7 +81,7 @@ fn missing_proxies(notices: &[Notice]) -> BTreeSet<&str> {
         .collect()
 }
 
-fn judge(notices: &[Notice]) -> anyhow::Result<Side> {
+fn conclude(notices: &[Notice]) -> anyhow::Result<Side> {
     let registered = Vec::from_iter(notices.iter().filter(|it| it.standing() != Standing::Abandoned));
     let all_have = |standing| registered.iter().all(|it| it.standing() == standing);
     if registered.is_empty() {

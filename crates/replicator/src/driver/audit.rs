@@ -2,7 +2,8 @@
 
 use crate::error::RESTORE;
 use crate::{Cluster, Error, Pair, Result};
-use futures::future::select_ok;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use quorate_etcd_api::etcdserverpb::RangeRequest;
 use quorate_etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_migration::{Pairing, Side};
@@ -22,8 +23,10 @@ pub enum Audit {
         /// Describes the writes. It can name keys.
         difference: String,
     },
-    /// The clusters could not be compared, and the replicator has seen no difference.
-    Unchecked(Error),
+    /// The replica is down, and the replicator has seen no difference.
+    Unreachable(Error),
+    /// The replica runs, but the clusters could not be compared.
+    Failed(Error),
 }
 
 impl Pair {
@@ -39,7 +42,8 @@ impl Pair {
             Err(error) if is_diverged(pairing) => {
                 format!("the replicator has found different data, which cannot be examined now: {error}")
             }
-            Err(error) => return Audit::Unchecked(error),
+            Err(error @ Error::Unreachable { .. }) if revision.is_none() => return Audit::Unreachable(error),
+            Err(error) => return Audit::Failed(error),
         };
         Audit::Diverged { revision, difference }
     }
@@ -61,13 +65,20 @@ impl Pair {
             Ok::<_, Error>((pair, revision))
         };
         let routes = usual.chain(direct.filter(|_| source == Side::New));
-        match select_ok(routes.map(|routes| Box::pin(attempt(routes)))).await {
-            Ok((reached, _)) => Ok(reached),
-            Err(Error::Configuration(_)) => Err(Error::Failed(
-                "another cluster answers at the old cluster's addresses".to_owned(),
-            )),
-            Err(error) => Err(error),
+        let mut attempts = FuturesUnordered::from_iter(routes.map(|routes| Box::pin(attempt(routes))));
+        let mut failure = self
+            .old
+            .unreachable("another cluster answers at its addresses".to_owned());
+        while let Some(outcome) = attempts.next().await {
+            match outcome {
+                Ok(reached) => return Ok(reached),
+                Err(Error::Configuration(_)) => {}
+                // A refusal shows that the replica runs, so it outweighs the routes that lead nowhere.
+                Err(error) if matches!(failure, Error::Unreachable { .. }) => failure = error,
+                Err(_) => {}
+            }
         }
+        Err(failure)
     }
 
     async fn check_contained(&self, pairing: &Pairing, revision: i64) -> Result<()> {

@@ -44,7 +44,7 @@ pub(crate) struct Options {
     /// Recover lost state from Quorate alone if no other proxy answers. After a forced rollback, this causes split brain
     #[arg(long, env = "QUORATE_PROXY_ASSUME_NO_FORCED_ROLLBACK")]
     assume_no_forced_rollback: bool,
-    /// Print where this proxy sends its clients (etcd, quorate or none), and exit. Used by quorate-migrate-host
+    /// Print where this proxy sends its clients (etcd, quorate or none), and exit
     #[arg(long, hide = true)]
     print_route: bool,
     /// Minimum severity of log messages
