@@ -84,7 +84,7 @@ as_root() {
     PATH=$scratch/stand-ins:$PATH ROOT=$scratch/$machine BINARY=$scratch/bin/quorate "$@" 7>"$scratch/calls" 8<"$scratch/results" &
     script=$!
     while read -ra words <&7; do
-        systemctl "${words[@]}" >"$scratch/result"
+        [ "${words[*]}" != "${failing_call:-}" ] && systemctl "${words[@]}" >"$scratch/result"
         echo "$? $(<"$scratch/result")" >&8
     done 7<"$scratch/calls" 8>"$scratch/results"
     wait "$script"
@@ -357,6 +357,13 @@ lost_quorate() {
     cancel
 }
 
+# The script fails after it has retired etcd, and before it has stopped the proxy.
+interrupt_keep_quorate() {
+    local machine=1 failing_call="--quiet disable --now quorate-proxy"
+    quorate-migrate-host keep-quorate "$scratch/1/cluster.conf" >/dev/null 2>&1
+    check "keep-quorate is interrupted" "1 " "$? ${running[etcd1]:-}"
+}
+
 finished_migration() {
     evaluate_and_prepare
     section "Live migration" 3 2
@@ -375,8 +382,13 @@ finished_migration() {
     serves "after the rollback" etcd
     refuses finish "etcd serves the clients" --yes
     check "a refused finish creates no file" "" "$(find "$scratch/1" -name cluster.conf)"
-    section "Live migration" 3 5 5
+    section "Live migration" 3
+    refuses finish "/missing" --backup-url /missing --yes
+    await_preflight
+    section "Live migration" 5 5
     refuses keep-quorate "does not exist" missing.conf
+    interrupt_keep_quorate
+    refuses keep-etcd "repeat .quorate-migrate-host keep-quorate"
     section "Live migration" 6
     serves "after finishing" quorate start
     etcd_cannot_return "after finishing"
@@ -438,6 +450,7 @@ return_to_etcd() {
 }
 
 recovered_quorate() {
+    local machine=1
     return_to_etcd
     evaluate_and_prepare
     recover_quorate
@@ -454,6 +467,29 @@ recovered_quorate() {
     serves "after the recovery" quorate start
     section "Live migration" 5 6
     serves "after finishing the recovered migration" quorate start
+}
+
+# The survivor finishes the migration alone, and the other machines then rejoin with the cluster file.
+lost_quorum() {
+    local machine=1
+    return_to_etcd
+    evaluate_and_prepare
+    section "Live migration" 3
+    systemctl stop my-service
+    client_at 1:2379 get any >/dev/null
+    for machine in 2 3; do
+        finish "quorate$machine" KILL
+        rm -r "$scratch/$machine/var/lib/quorate"
+    done
+    quorate recover --data-dir "$scratch/1/var/lib/quorate" --yes >"$scratch/recovery" 2>&1
+    check_like "the survivor is recovered" "^0 " "$? $(<"$scratch/recovery")"
+    leases_by_revision=()
+    until client_at 1:2379 endpoint health >/dev/null 2>&1; do sleep 1; done
+    systemctl start my-service
+    section "Live migration" 5 6
+    until client endpoint health >/dev/null 2>&1; do sleep 1; done
+    serves "after finishing with one survivor" quorate start
+    is_recommended "after finishing with one survivor"
 }
 
 # The package is upgraded after the cutover, which leaves the members and proxies running.
@@ -530,6 +566,7 @@ finished_migration
 check_connected_clients
 offline_migrations
 recovered_quorate
+lost_quorum
 previous_release
 after_a_crash
 summary

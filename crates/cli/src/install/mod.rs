@@ -56,6 +56,9 @@ pub(crate) struct Options {
     /// With --allow-plaintext, open a member that already uses TLS
     #[arg(long)]
     force: bool,
+    /// Only check the file and the service's settings, as for a member without data. Used by quorate-migrate-host
+    #[arg(long, hide = true)]
+    check: bool,
 }
 
 /// Installs the cluster file.
@@ -65,7 +68,11 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let validate = || {
         let bytes = host::read_source(&options.file)?;
-        let host = Host::read()?;
+        let mut host = Host::read()?;
+        if options.check {
+            host.has_data = false;
+            host.is_ready = false;
+        }
         let plan = Plan::new(options, &bytes, &host)?;
         host::check(&plan)?;
         crate::block_on(crate::start::check_same_secret(&plan.member, &plan.file))?;
@@ -78,6 +85,9 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         anyhow::Ok((bytes, host, plan))
     };
     let (bytes, host, plan) = validate().context("nothing was installed")?;
+    if options.check {
+        return Ok(());
+    }
 
     // Writing both files first keeps a full disk from leaving the member stopped.
     let cluster_file = StagedFile::cluster_file(&bytes)?;
