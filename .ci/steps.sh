@@ -627,8 +627,9 @@ step_systemd() {
     sed -i 's|^program ".*|strip -o "$out/quorate" quorate|' "$old/packaging/build"
     CARGO_TARGET_DIR=$old/target "$old/packaging/build" || return
     cp "$old"/target/packages/*.deb "$files/old.deb" && cp "$target"/packages/*.deb "$files/new.deb" &&
-        cp "$rig" tests/systems/burst.py tests/e2e/lib.sh "$files" &&
-        check "systemd" tests/systems/vm "$files" tests/systems/systemd.sh
+        cp "$rig" tests/systems/{burst.py,guest.sh} tests/e2e/lib.sh "$files" || return
+    check "systemd" tests/systems/vm "$files" tests/systems/systemd.sh
+    check "migrations with reboots" tests/systems/vm "$files" tests/systems/migration.sh
 }
 
 ## Fuzzing

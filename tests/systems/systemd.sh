@@ -1,27 +1,12 @@
 #!/usr/bin/env bash
 # Uses the Debian package under a real systemd. It runs inside tests/systems/vm: `.ci/run systemd`.
 #
-# Its folder has new.deb, old.deb of the last release, the rig, burst.py, tests/e2e/lib.sh, Debian's etcd and
-# etcd.service, and a self-signed certificate for 127.0.0.1 in etcd.pem and etcd.key.
+# Its directory has new.deb, old.deb of the last release, the rig, burst.py, guest.sh and tests/e2e/lib.sh.
 set -uo pipefail
-[ "$PWD" = /in ] || { echo "this script changes the system: run it by .ci/run systemd" >&2 && exit 2; }
-# shellcheck source=tests/e2e/lib.sh
-. ./lib.sh
+# shellcheck source=tests/systems/guest.sh
+. ./guest.sh || exit
 
-ctl() { quorate ctl --dial-timeout 60s --command-timeout 60s "$@" 2>&1; }
-value() { ctl get key --print-value-only "$@"; }
-property() { systemctl show --value --property "$1" quorate; }
 recover() { quorate recover --yes --backup-timeout 60s "$@" 2>&1; echo "exit code $?"; }
-
-# status_with PATTERN: prints the first status that matches, or the last one. An emulated machine can miss its deadline.
-status_with() {
-    local output
-    for _ in $(seq 10); do
-        output=$(quorate status 2>&1)
-        [[ $output =~ $1 ]] && break
-    done
-    echo "$output"
-}
 
 # installs PACKAGE STATUS: STATUS is a pattern for the status text that the package's release sends to systemd.
 installs() {
@@ -157,109 +142,6 @@ follows() {
     finish copy KILL
 }
 
-# Installs etcd as its package does, with mutual TLS and a root password that needs quoting.
-start_etcd() {
-    adduser --system --group --quiet --home /var/lib/etcd etcd
-    install etcd /usr/bin/
-    install -m 644 etcd.service /lib/systemd/system/
-    install -D -m 640 -g etcd -t /etc/etcd etcd.pem etcd.key
-    printf 'ETCD_%s\n' {LISTEN,ADVERTISE}_CLIENT_URLS=https://127.0.0.1:2379 {CERT,TRUSTED_CA}_FILE=/etc/etcd/etcd.pem \
-        KEY_FILE=/etc/etcd/etcd.key CLIENT_CERT_AUTH=true >/etc/default/etcd
-    echo 'DAEMON_ARGS=--bcrypt-cost 4' >>/etc/default/etcd
-    systemctl --quiet enable --now etcd
-    export ETCDCTL_{CACERT,CERT}=/etc/etcd/etcd.pem ETCDCTL_KEY=/etc/etcd/etcd.key
-    local login=$'root:a "b" $c\\d'
-    ctl user add "$login"
-    ctl user grant-role root root
-    ctl auth enable
-    export ETCDCTL_USER=$login
-}
-
-succeeds() { check_like "$* succeeds" "exit code 0$" "$("$@" 2>&1; echo "exit code $?")"; }
-migrate() { quorate migrate "$@" --endpoints https://127.0.0.1:2479; }
-preflight_code() { migrate check >/dev/null 2>&1; echo $?; }
-proxy_property() { systemctl show --value --property "$1" quorate-proxy; }
-
-prepares_migration() {
-    dpkg --purge quorate >/dev/null
-    umount /var/lib/quorate && sed -i /quorate/d /etc/fstab
-    rm -rf /var/lib/quorate /etc/systemd/system.control/quorate.service.d
-    dpkg --install new.deb >/dev/null
-    check "the proxy does not start automatically" inactive "$(proxy_property ActiveState)"
-    start_etcd >/dev/null
-    printf '%s\n' '[Unit]' {Requires,After}=etcd.service '[Service]' 'ExecStart=sleep infinity' >/etc/systemd/system/application.service
-    ctl put key etcd >/dev/null
-
-    check_like "an unreadable key is reported" "quorate cannot read .*etcd.key" "$(quorate-migrate-host evaluate 2>&1)"
-    adduser --quiet quorate etcd
-    succeeds quorate-migrate-host evaluate
-    succeeds quorate-migrate-host prepare
-    check_like "the proxy has etcd's port" "pid=$(proxy_property MainPID)," "$(ss -Hltnp 'sport = 2379')"
-    check "only the unit's user can read the proxy's state" "700 quorate" "$(stat -c '%a %U' /var/lib/quorate-proxy)"
-    check_like "the package cannot be removed" "refusing to remove" "$(dpkg --remove quorate 2>&1)"
-
-    systemctl stop quorate
-    kill -9 "$(proxy_property MainPID)"
-    await 1 proxy_property NRestarts
-    await etcd value
-    check "a killed proxy restarts and serves without Quorate" "1 etcd" "$(proxy_property NRestarts) $(value)"
-    succeeds quorate-migrate-host keep-etcd
-    check_like "etcd has its port again" '"etcd"' "$(ss -Hltnp 'sport = 2379')"
-    rm -r /var/lib/quorate
-    succeeds quorate-migrate-host evaluate
-    succeeds quorate-migrate-host prepare
-}
-
-migrates() {
-    local before
-    await 0 preflight_code
-    exec 3<>/dev/tcp/127.0.0.1/2389
-    check "the sandboxed proxy detects a client that bypasses it" 3 "$(preflight_code)"
-    exec 3>&-
-    succeeds migrate cutover
-    ctl put key quorate >/dev/null
-    succeeds migrate rollback
-    check "etcd has the write that Quorate accepted" quorate "$(value)"
-    succeeds migrate cutover
-
-    before=$(proxy_property MainPID)
-    dpkg --install new.deb >/dev/null
-    systemctl stop etcd
-    check "the proxy survives an upgrade and a stop of etcd" "$before quorate" "$(proxy_property MainPID) $(value)"
-    reboot_without_drop_in "after the cutover"
-    succeeds quorate-migrate-host prepare
-    await 0 preflight_code
-    succeeds migrate rollback
-    check "a rollback still works after the reboot" quorate "$(value)"
-    succeeds migrate cutover
-
-    install -d -o quorate /srv/migrated
-    succeeds quorate-migrate-host finish --backup-url /srv/migrated --yes
-    succeeds quorate-migrate-host keep-quorate cluster.conf
-    check "only Quorate starts at boot" "enabled disabled disabled" "$(systemctl is-enabled quorate quorate-proxy etcd | xargs)"
-    check_like "Quorate has etcd's peer port" "pid=$(property MainPID)," "$(ss -Hltnp 'sport = 2380')"
-    check_like "the cluster has a backup" "backup: up to date" "$(status_with "backup: up to date")"
-    succeeds systemctl start application
-    check "a unit that requires etcd starts without it" "active inactive" "$(systemctl is-active application etcd | xargs)"
-    reboot_without_drop_in "after the migration"
-    check_like "etcd's data was kept" db "$(ls /var/lib/etcd/default/member/snap)"
-    rm cluster.conf
-}
-
-# Configuration management removes the drop-in and enables etcd. In the reboot that follows, etcd starts first.
-reboot_without_drop_in() {
-    rm -r /etc/systemd/system/etcd.service.d
-    systemctl --quiet enable etcd
-    systemctl daemon-reload
-    systemctl stop application etcd quorate-proxy quorate
-    systemctl start application 2>/dev/null
-    check "$1, etcd does not start through a dependency" "failed " "$(systemctl is-active etcd) $(ss -Hltn 'sport = 2379')"
-    # This starts every enabled unit, in the order of a boot.
-    systemctl start --no-block multi-user.target
-    await quorate value
-    check "$1, Quorate serves the clients after a reboot" "quorate failed" "$(value) $(systemctl is-active etcd)"
-}
-
 reinstall() {
     dpkg --purge quorate >/dev/null
     rm -rf /var/lib/quorate /etc/quorate /etc/systemd/system/quorate.service.d
@@ -273,8 +155,9 @@ backup_has_write() {
 
 installs_cluster_file() {
     local before
-    unset "${!ETCDCTL_@}"
-    systemctl stop etcd
+    systemctl stop quorate
+    umount /var/lib/quorate && sed -i /quorate/d /etc/fstab
+    rm -rf /etc/systemd/system.control/quorate.service.d
     reinstall
     succeeds quorate init a=127.0.0.1 --backup-url /srv/secure
     head -n -2 cluster.conf >truncated.conf
@@ -363,8 +246,6 @@ recovers
 mounts_late
 keeps_to_its_memory
 follows
-prepares_migration
-migrates
 installs_cluster_file
 recovers_with_cluster_file
 moves_to_tls
