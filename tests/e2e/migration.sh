@@ -364,6 +364,8 @@ interrupt_keep_quorate() {
     check "keep-quorate is interrupted" "1 " "$? ${running[etcd1]:-}"
 }
 
+responding_members() { quorate status --data-dir "$scratch/1/var/lib/quorate" -w json | grep -c '"version": "'; }
+
 finished_migration() {
     evaluate_and_prepare
     section "Live migration" 3 2
@@ -389,6 +391,9 @@ finished_migration() {
     refuses keep-quorate "does not exist" missing.conf
     interrupt_keep_quorate
     refuses keep-etcd "repeat .quorate-migrate-host keep-quorate"
+    on 1 "$scratch/Live migration/6"
+    await 3 responding_members
+    check "status finds the members that have not moved yet" 3 "$(responding_members)"
     section "Live migration" 6
     serves "after finishing" quorate start
     etcd_cannot_return "after finishing"

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use quorate::archive::ArchiveConfig;
 use quorate::health::view::View;
-use quorate::recovery::{Activity, LocalMember, MemberReport, Source, Survey};
+use quorate::recovery::{Activity, LocalMember, MemberReport, Peer, Source, Survey};
 use std::collections::BTreeSet;
 use std::pin::pin;
 use tokio::task::spawn_blocking;
@@ -83,12 +83,18 @@ impl Evidence {
 /// Asks the members through their peer ports, on behalf of `local`. In an outage, `check_client_ports` may add evidence
 /// about the unreachable members until the given time.
 pub async fn examine(
-    local: Local,
+    mut local: Local,
     deadline: &mut Deadline,
     check_client_ports: impl AsyncFnOnce(&mut Survey, Instant),
 ) -> anyhow::Result<Evidence> {
+    let (mut survey, mut views) = survey_and_query(&local.client, deadline).await?;
+    if let Ok(first) = &survey
+        && use_present_addresses(&mut local.client, first)
+    {
+        *deadline = Deadline::start();
+        (survey, views) = survey_and_query(&local.client, deadline).await?;
+    }
     let client = &local.client;
-    let (survey, views) = survey_and_query(client, deadline).await?;
     let deadline = deadline.instant();
 
     let mut evidence = Evidence {
@@ -126,6 +132,27 @@ pub async fn examine(
     }
     evidence.local = Some(local);
     Ok(evidence)
+}
+
+/// Looks for members that have not moved to their listed addresses yet, as during the last step of a migration. Returns
+/// true if the local member's cluster has another address for a member that did not answer.
+fn use_present_addresses(client: &mut LocalMember, survey: &Survey) -> bool {
+    let own = survey.reports.get(&survey.local);
+    let serving = own.filter(|report| report.is_managed && report.activity == Activity::Serving);
+    let Some((_, members)) = serving.and_then(|report| report.current()?.membership.as_ref()) else {
+        return false;
+    };
+    let mut has_changed = false;
+    for (name, present) in Peer::recorded_in(members, |_| None) {
+        if let Some(listed) = client.peers.get_mut(&name)
+            && !survey.reports.contains_key(&name)
+            && listed.address != present.address
+        {
+            listed.address = present.address;
+            has_changed = true;
+        }
+    }
+    has_changed
 }
 
 /// Returns the survey and the views of the listed members.
