@@ -105,7 +105,8 @@ fn summary(pairing: &Pairing) -> &'static str {
         (Phase::Ended, kept) => finish::summary(kept),
         (_, Side::New) => {
             "Quorate serves the clients, and etcd is the replica.\n\
-             Next: run `quorate migrate finish --keep quorate`, or `quorate migrate rollback` to return to etcd."
+             To return to etcd, run `quorate migrate rollback`. To keep Quorate, run `quorate-migrate-host finish`, or\n\
+             `quorate migrate finish --keep quorate` if you did not use that command to set up the migration."
         }
         (_, Side::Old) => {
             "etcd serves the clients, and Quorate is the replica.\n\
