@@ -266,6 +266,12 @@ pub(super) fn losses(plan: &Plan, survey: &Survey, setup: MemberSetup, target: O
     let unknown = BTreeSet::from_iter(survey.peers.keys().filter(|name| !has_data(name)).cloned());
     if !unknown.is_empty() {
         lines.push(format!("Any later writes that only {} had.", members(&unknown)));
+    } else if !matches!(rebuild.source.id, SourceId::Member(..)) {
+        // The members were rolled back, so nothing shows how far they had come.
+        lines.push(format!(
+            "Any writes after the end of {}.",
+            source(&rebuild.source)
+        ));
     }
     let mut current_data = survey.reports.values().filter_map(MemberReport::current);
     if current_data.any(|data| data.condition == Condition::Retired) {
