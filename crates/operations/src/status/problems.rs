@@ -3,8 +3,10 @@
 use super::evidence::{BackupFailure, Evidence};
 use super::members::{self, Member};
 use crate::recover::next_commands;
+use quorate::MemberKind;
 use quorate::health::view::View;
 use quorate::health::{Cause, Effect, diagnose};
+use quorate::recovery::{Intent, PlanError, Survey, plan};
 use serde::Serialize;
 
 #[derive(Debug, Default, Serialize)]
@@ -96,6 +98,9 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
         if finding.cause == Cause::RecoveryUnfinished && evidence.survey.interrupted().is_some() {
             RESUME_RECOVERY.clone_into(&mut problem.advice);
         }
+        if needs_another_machine(&evidence.survey, finding.cause) {
+            problem.advice += ON_ANOTHER_MACHINE;
+        }
         if finding.cause == Cause::NoData
             && let Some(waiting) = awaited_bootstrap(evidence)
         {
@@ -109,6 +114,14 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
     problems.sort_by_key(|problem| !problem.is_any_of(&[Cause::SplitBrain]));
     merge_symptoms(&mut problems, members);
     problems
+}
+
+/// True if a recovery would restore a backup, which the local member cannot do because it is a witness.
+fn needs_another_machine(survey: &Survey, cause: Cause) -> bool {
+    let own = survey.peers.get(&survey.local);
+    let is_witness = own.is_some_and(|peer| peer.kind == MemberKind::Witness);
+    let is_refused = || matches!(plan(survey, &Intent::Repair), Err(PlanError::LocalWitness(_)));
+    is_witness && (cause == Cause::NoData || is_refused())
 }
 
 fn service_problem(evidence: &Evidence) -> Option<Problem> {
@@ -228,6 +241,8 @@ const KNOWN_TO_SOME: [Cause; 3] = [
     Cause::MigrationLoading,
 ];
 
+const ON_ANOTHER_MACHINE: &str =
+    " This member is a witness and cannot restore a backup, so use the machine of another member.";
 const RESUME_RECOVERY: &str = "If that recovery was interrupted, run it again with the same flags.";
 const FIX_CONNECTION: &str = "Fix that error: compare the members' cluster files or peer TLS settings, their peer \
     addresses, firewalls and clocks. The cluster may be working, so also run `quorate status` on another member's machine.";
