@@ -207,3 +207,27 @@ def test_member_that_waits_for_a_stopped_one_needs_no_recovery(secure: SecureClu
     assert any(problem["member"] == "b" for problem in problems)
     secure.start(b)
     wait_until_healthy(secure, a)
+
+
+def test_rolled_back_cluster_is_recovered_on_a_member_that_stores_data(secure: SecureCluster) -> None:
+    a, _, witness = nodes = secure.prepare("abc", "witness", backup=True)
+    secure.start_all()
+    secure.wait_for_backup(secure.write(a))
+    secure.kill_all()
+    for node in nodes:
+        shutil.copytree(node.data, node.folder / "copy")
+    secure.start_all()
+    secure.wait_for_backup(secure.write(a))
+    secure.kill_all()
+    for node in nodes:
+        shutil.rmtree(node.data)
+        (node.folder / "copy").rename(node.data)
+    secure.start_all()
+
+    def refers_to_another_member() -> bool:
+        status = wait_for_status(secure, UNAVAILABLE, "--data-dir", witness.data)
+        return "use the machine of another member" in status["next_step"]
+
+    secure.wait("the advice on the witness", refers_to_another_member)
+    plan = secure.retry("recover", "--data-dir", a.data, "--dry-run").text
+    assert "Any writes after the end of the continuous backup" in plan
