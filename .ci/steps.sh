@@ -117,22 +117,38 @@ build_release() { cargo build --quiet --release -p quorate-cli -p quorate-diff -
 # Reports the size of the release binary. There is no limit.
 step_binary_size() { build_release && packaging/report-size "$quorate"; }
 
-# simulate PROFILE SEEDS
+# Prints a random seed below 2^32, or the value of FRESH_SEED, which repeats an earlier run.
+fresh_seed() { echo "${FRESH_SEED:-$(($(od -An -N4 -tu4 /dev/urandom)))}"; }
+
+# simulate PROFILE SEEDS [FIRST]
 simulate() {
-    check "simulator: $2 seeds of $1" timeout $((600 + $2)) "$quorate" sim run --profile "$1" --seeds "$2" --seed 1
+    local first=${3:-1}
+    check "simulator: $2 seeds of $1, starting at $first" \
+        timeout $((600 + $2)) "$quorate" sim run --profile "$1" --seeds "$2" --seed "$first"
+}
+
+# simulate_profiles FIRST
+simulate_profiles() {
+    simulate all 200 "$1"
+    simulate keyspace 300 "$1"
+    simulate limping 60 "$1"
+    simulate filling 40 "$1"
+    simulate healing 300 "$1"
+    simulate recovery 100 "$1"
+    simulate backup 100 "$1"
+    simulate startup 300 "$1"
 }
 
 # Some hundred seeds of the simulator.
-step_simulator() {
+step_simulator() { build_release && simulate_profiles 1; }
+
+# As many seeds of the simulator, which are drawn anew for each run.
+step_fresh_seeds() {
+    local seed
     build_release || return
-    simulate all 200
-    simulate keyspace 300
-    simulate limping 60
-    simulate filling 40
-    simulate healing 300
-    simulate recovery 100
-    simulate backup 100
-    simulate startup 300
+    seed=$(fresh_seed)
+    echo "to repeat this step, run: FRESH_SEED=$seed .ci/run fresh-seeds"
+    simulate_profiles "$seed"
 }
 
 # The simulator finds a sample of the deliberate bugs.
