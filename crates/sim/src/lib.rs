@@ -24,6 +24,7 @@
 // - Each swarm leaves out about half of the faults (`profile`), so that rare combinations occur.
 // - Each fault of a run can be left out by itself (`Edits`), to find those that matter for a failure.
 // - Rare branches are counted (`Marks`): many runs together must reach every one.
+// - Each use of an exemption from a check is counted too (`exemption`).
 // - After the faults everything heals. The cluster must then come to rest, with a leader, every request answered
 //   and all nodes equal. If so many disks are lost that the remaining nodes can elect no leader, it must halt
 //   instead.
@@ -49,6 +50,7 @@ mod digest;
 mod disruption;
 mod draw;
 mod executions;
+mod exemption;
 mod expected_log;
 mod fault;
 #[cfg_attr(not(api_check), doc(hidden))]

@@ -7,6 +7,7 @@ use quorate_node::driver::Failure;
 use quorate_node::sessions::Refusal;
 use quorate_raft::{Event, Rejection, StepDown};
 
+use crate::exemption::Exemption;
 use crate::name::named_enum;
 use crate::world::HealingMark;
 
@@ -163,12 +164,15 @@ named_enum! {
     ];
 }
 
-/// The number of times that each mark was reached.
+/// The number of times that each mark was reached, and that each exemption from a check was applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Marks(
-    [u64; Mark::ALL.len() + Mark::KEYSPACE.len()],
-    [u64; HealingMark::NAMES.len()],
-);
+pub struct Marks {
+    ordinary: [u64; Mark::ALL.len() + Mark::KEYSPACE.len()],
+    managed: [u64; HealingMark::NAMES.len()],
+    /// A mark of the keyspace. [`Mark`] is an exhaustive public enum, so it cannot gain a variant for it.
+    renewals_in_memory: u64,
+    exemptions: [u64; Exemption::ALL.len()],
+}
 
 impl Mark {
     /// The mark that an event of a core reaches.
@@ -236,17 +240,32 @@ impl Marks {
     /// Counts of zero for all marks.
     #[must_use]
     pub fn new() -> Self {
-        Self([0; _], [0; _])
+        Self {
+            ordinary: [0; _],
+            managed: [0; _],
+            renewals_in_memory: 0,
+            exemptions: [0; _],
+        }
     }
 
     /// Counts a mark once more.
     pub(crate) fn reach(&mut self, mark: Mark) {
-        self.0[mark as usize] += 1;
+        self.ordinary[mark as usize] += 1;
     }
 
     /// Counts a mark of managed members once more.
     pub(crate) fn reach_healing(&mut self, mark: HealingMark) {
-        self.1[mark as usize] += 1;
+        self.managed[mark as usize] += 1;
+    }
+
+    /// Counts a lease of keys that all members have renewed without a log entry.
+    pub(crate) fn reach_renewal_in_memory(&mut self) {
+        self.renewals_in_memory += 1;
+    }
+
+    /// Counts one use of an exemption.
+    pub(crate) fn exempt(&mut self, exemption: Exemption) {
+        self.exemptions[exemption as usize] += 1;
     }
 
     /// The name of each mark of [`Scenario::Healing`](crate::Scenario::Healing), and the number of times that it was
@@ -262,29 +281,56 @@ impl Marks {
 
     /// As [`Self::of_healing`], for [`Scenario::Startup`](crate::Scenario::Startup).
     pub fn of_startup(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-        self.of_managed(HealingMark::RememberedById as usize..self.1.len())
+        self.of_managed(HealingMark::RememberedById as usize..self.managed.len())
     }
 
     fn of_managed(&self, marks: std::ops::Range<usize>) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-        let has_run = marks.clone().any(|mark| self.1[mark] > 0);
+        let has_run = marks.clone().any(|mark| self.managed[mark] > 0);
         marks
             .filter(move |_| has_run)
-            .map(|mark| (HealingMark::NAMES[mark], self.1[mark]))
+            .map(|mark| (HealingMark::NAMES[mark], self.managed[mark]))
     }
 
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
-        let counts = self.0.iter_mut().chain(&mut self.1);
-        for (mine, theirs) in counts.zip(other.0.iter().chain(&other.1)) {
+        let counts = self
+            .ordinary
+            .iter_mut()
+            .chain(&mut self.managed)
+            .chain(&mut self.exemptions);
+        let others = other
+            .ordinary
+            .iter()
+            .chain(&other.managed)
+            .chain(&other.exemptions);
+        for (mine, theirs) in counts.zip(others) {
             *mine += theirs;
         }
+        self.renewals_in_memory += other.renewals_in_memory;
     }
 
     /// Each mark, and the number of times that it was reached. Those of the keyspace are left out if it has not run.
     pub fn iter(&self) -> impl Iterator<Item = (Mark, u64)> + '_ {
-        let has_run = self.0[Mark::ALL.len()..].iter().any(|count| *count > 0);
-        let of_keyspace = Mark::KEYSPACE.into_iter().filter(move |_| has_run);
-        Mark::ALL.into_iter().chain(of_keyspace).zip(self.0)
+        let of_keyspace = Mark::KEYSPACE.into_iter().filter(|_| self.has_keyspace_run());
+        Mark::ALL.into_iter().chain(of_keyspace).zip(self.ordinary)
+    }
+
+    /// The name and the count of each mark of the keyspace that is not a [`Mark`]. There are none if it has not run.
+    pub fn of_keyspace(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+        let renewals = ("key-lease-renewed-in-memory", self.renewals_in_memory);
+        self.has_keyspace_run().then_some(renewals).into_iter()
+    }
+
+    fn has_keyspace_run(&self) -> bool {
+        self.ordinary[Mark::ALL.len()..].iter().any(|count| *count > 0)
+    }
+
+    /// The name of each exemption from a check, and the number of times that it was applied.
+    pub fn exemptions(&self) -> impl Iterator<Item = (String, u64)> + '_ {
+        Exemption::ALL
+            .iter()
+            .map(ToString::to_string)
+            .zip(self.exemptions)
     }
 
     /// The marks that were never reached.
@@ -298,7 +344,9 @@ impl Marks {
     /// # Errors
     /// If there are 2,000 seeds or more, and a mark was never reached.
     pub fn check(&self, seeds: u64) -> Result<(), NeverReached> {
-        let missing: Vec<String> = self.missing().map(|mark| mark.to_string()).collect();
+        let mut missing: Vec<String> = self.missing().map(|mark| mark.to_string()).collect();
+        let of_keyspace = self.of_keyspace().filter(|(_, count)| *count == 0);
+        missing.extend(of_keyspace.map(|(name, _)| name.to_owned()));
         if missing.is_empty() || seeds < SEEDS_FOR_ALL_MARKS {
             return Ok(());
         }
@@ -365,6 +413,26 @@ mod tests {
         );
         marks.reach(Mark::LogGone);
         assert_eq!(marks.check(SEEDS_FOR_ALL_MARKS), Ok(()));
+    }
+
+    #[test]
+    fn keyspace_runs_must_renew_a_lease_in_memory() {
+        let mut marks = Marks::new();
+        for mark in Mark::ALL.into_iter().chain(Mark::KEYSPACE) {
+            marks.reach(mark);
+        }
+        assert!(marks.check(SEEDS_FOR_ALL_MARKS).is_err());
+        marks.reach_renewal_in_memory();
+        assert_eq!(marks.check(SEEDS_FOR_ALL_MARKS), Ok(()));
+    }
+
+    #[test]
+    fn exemptions_are_summed_by_name() {
+        let mut marks = Marks::new();
+        marks.exempt(Exemption::RolledBackWrite);
+        marks.add(&marks.clone());
+        let applied = Vec::from_iter(marks.exemptions().filter(|(_, count)| *count > 0));
+        assert_eq!(applied, [("rolled-back-write".to_owned(), 2)]);
     }
 
     #[test]

@@ -7,18 +7,24 @@ use std::fmt;
 /// Declares an enum with such names. Each variant is declared within a constant list, so no list can lack one.
 macro_rules! named_enum {
     (
-        $(#[$meta:meta])* pub enum $name:ident;
-        $($(#[$list_meta:meta])* pub const $list:ident = [$($(#[$variant_meta:meta])* $variant:ident,)*];)*
+        $(#[$meta:meta])* $vis:vis enum $name:ident;
+        $(
+            $(#[$list_meta:meta])*
+            $list_vis:vis const $list:ident = [$($(#[$variant_meta:meta])* $variant:ident,)*];
+        )*
     ) => {
         $(#[$meta])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
         #[display(rename_all = "kebab-case")]
-        pub enum $name {
+        $vis enum $name {
             $($($(#[$variant_meta])* $variant,)*)*
         }
 
         impl $name {
-            $($(#[$list_meta])* pub const $list: [Self; [$($name::$variant),*].len()] = [$(Self::$variant),*];)*
+            $(
+                $(#[$list_meta])*
+                $list_vis const $list: [Self; [$($name::$variant),*].len()] = [$(Self::$variant),*];
+            )*
         }
     };
 }

@@ -156,6 +156,38 @@ fn refused_leader_does_not_make_outdated_data_readable() {
     run_in("recovery", 100_000_552, 0);
 }
 
+/// Old copies took part while the backup was unreachable, and were held behind it after their next start.
+#[test]
+fn operator_continues_with_the_backup_if_used_copies_are_held() {
+    for seed in [14_389, 14_509] {
+        let marks = run_in("backup", seed, 0).marks;
+        assert!(marks.of_healing().any(|mark| mark == ("backup-chosen", 1)));
+    }
+}
+
+/// A copy of the only member wrote to the backup, so the member stopped writing and its lease expired.
+#[test]
+fn successor_may_take_over_from_a_leader_that_a_copy_has_displaced() {
+    run_in("backup", 4_000_401, 0);
+}
+
+/// Old copies made the logs diverge, and writes were lost in a recovery or were missing at the end.
+#[test]
+fn rollback_exemptions_are_counted() {
+    let mut marks = Marks::new();
+    for seed in [96, 336] {
+        marks.add(&run_in("recovery", seed, 0).marks);
+    }
+    let of_rollbacks = marks.exemptions().filter(|(name, _)| name.contains("roll"));
+    let (applied, unused): (Vec<_>, Vec<_>) = of_rollbacks.partition(|(_, count)| *count > 0);
+    assert!(!applied.is_empty());
+    assert_eq!(
+        unused,
+        [],
+        "add seeds that apply these; `quorate sim run --profile recovery` counts them"
+    );
+}
+
 /// The last member stopped because it detected that it had lost entries.
 #[test]
 fn run_continues_after_all_members_have_stopped() {

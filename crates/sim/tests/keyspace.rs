@@ -21,6 +21,11 @@ fn the_keyspace_survives_drawn_faults_and_reaches_its_rare_paths() {
         let is_reached = marks.iter().any(|(other, count)| other == mark && count > 0);
         assert!(is_reached || is_too_rare, "never reached: {mark}");
     }
+    let renewals = marks.of_keyspace().next();
+    assert!(
+        renewals.is_some_and(|(_, count)| count > 0),
+        "never reached: {renewals:?}"
+    );
 }
 
 #[test]

@@ -54,6 +54,7 @@ impl Totals {
             .filter(move |_| !is_recovery)
             .chain(self.marks.of_recovery())
             .chain(self.marks.of_startup())
+            .chain(self.marks.of_keyspace().filter(move |_| is_ordinary))
             .map(|(name, count)| (name.to_owned(), count));
         ordinary
             .map(|(mark, count)| (mark.to_string(), count))
@@ -80,6 +81,10 @@ impl Totals {
             .iter()
             .map(|(fault, count)| format!("{fault} {count}"));
         let marks = self.marks().map(|(mark, count)| format!("{mark} {count}"));
+        let exemptions = self
+            .marks
+            .exemptions()
+            .map(|(name, count)| format!("{name} {count}"));
         format!(
             "no invariant violations in {} {noun} starting at seed {first}\n\
              simulated time: {simulated:.0} s ({:.0}x real time)\n\
@@ -88,7 +93,8 @@ impl Totals {
              injected faults: {}\n\
              elapsed time: {seconds:.1} s\n\
              faults by type: {}\n\
-             coverage point hits: {}\n",
+             coverage point hits: {}\n\
+             checker exemptions applied: {}\n",
             self.seeds,
             simulated / seconds,
             self.events,
@@ -97,6 +103,7 @@ impl Totals {
             self.faults(),
             faults.collect::<Vec<_>>().join(", "),
             marks.collect::<Vec<_>>().join(", "),
+            exemptions.collect::<Vec<_>>().join(", "),
         )
     }
 
@@ -106,6 +113,7 @@ impl Totals {
             .iter()
             .map(|(fault, count)| (fault.to_string(), json!(count)));
         let marks = self.marks().map(|(mark, count)| (mark, json!(count)));
+        let exemptions = self.marks.exemptions().map(|(name, count)| (name, json!(count)));
         json!({
             "first_seed": first,
             "seeds": self.seeds,
@@ -115,6 +123,7 @@ impl Totals {
             "seconds": took.as_secs_f64(),
             "faults": faults.collect::<Map<_, _>>(),
             "marks": marks.collect::<Map<_, _>>(),
+            "exemptions": exemptions.collect::<Map<_, _>>(),
         })
     }
 }

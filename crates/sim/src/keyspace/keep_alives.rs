@@ -12,6 +12,7 @@ use quorate_raft::NodeId;
 use super::{Member, Model};
 use crate::invariant::Invariant::KeyLeases;
 use crate::invariant::Violation;
+use crate::marks::Marks;
 
 #[derive(Debug, Default)]
 pub(super) struct KeepAlives {
@@ -46,7 +47,7 @@ impl KeepAlives {
 
 impl Member {
     /// Answers the keep-alives that wait for this member, and begins new ones.
-    pub(crate) fn renew_in_memory(&mut self, view: &ClusterView, model: &mut Model) {
+    pub(crate) fn renew_in_memory(&mut self, view: &ClusterView, model: &mut Model, marks: &mut Marks) {
         let KeepAlives { attempts, promises } = &mut model.keep_alives;
         attempts.retain(|_, attempt| self.now < attempt.begun + ATTEMPT_TIMEOUT);
         if !self.is_current() {
@@ -88,6 +89,7 @@ impl Member {
                 }
                 promises.insert(id, promise);
                 attempts.remove(&id);
+                marks.reach_renewal_in_memory();
             }
         }
     }

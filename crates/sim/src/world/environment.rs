@@ -8,6 +8,7 @@ use super::events::ScheduledEvent;
 use super::managed::profile::has_records;
 use super::managed::{Event, HealingMark};
 use crate::digest::Digest;
+use crate::exemption::Exemption;
 use crate::marks::{Mark, Marks};
 use crate::profile::{Kind, Options, Profile};
 use crate::rng::{Rng, Stream};
@@ -123,6 +124,11 @@ impl Environment {
     /// Counts a coverage mark of managed members, or of the scenario `startup`.
     pub(super) fn reach_healing(&mut self, mark: HealingMark) {
         self.marks.reach_healing(mark);
+    }
+
+    /// Counts one use of an exemption from a check.
+    pub(super) fn exempt(&mut self, exemption: Exemption) {
+        self.marks.exempt(exemption);
     }
 
     pub(super) fn set_faults_end(&mut self, end: Time) {

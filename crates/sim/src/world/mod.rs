@@ -88,6 +88,7 @@ use self::startup::holds::HoldChecker;
 use self::startup::unmanaged::UnmanagedStarts;
 use self::transfers::Transfers;
 use crate::clients::Counts;
+use crate::exemption::Exemption;
 use crate::fault::Fault;
 use crate::incident::{Incident, Incidents};
 use crate::invariant::{Invariant, Violation};
@@ -213,23 +214,23 @@ impl World {
     }
 
     /// Checks the history of the clients at the end of a run.
-    pub(crate) fn check_history(&self) -> Result<(), Violation> {
+    pub(crate) fn check_history(&mut self) -> Result<(), Violation> {
         let history = self.clients.state().history();
         if self.oracle.has_several_histories() {
+            self.env.exempt(Exemption::SecondHistory);
             return Ok(());
         }
         if self.oracle.have_guarantees_ended() {
             // A member that had forgotten something took part (docs/internals/design/membership.md). A lost write is
             // then excused if a member has reported it, or if no member could notice it.
-            return match linearizable::check(history) {
-                Err(error)
-                    if !(self.amnesia.is_loss_reported(&self.cluster)
-                        || self.amnesia.is_loss_undetectable()) =>
-                {
-                    Err(Invariant::SilentLoss.violation(error.to_string()))
-                }
-                Err(_) | Ok(()) => Ok(()),
+            self.env.exempt(Exemption::UndetectedDataLoss);
+            let Err(error) = linearizable::check(history) else {
+                return Ok(());
             };
+            self.env.exempt(Exemption::ExcusedHistory);
+            let is_excused =
+                self.amnesia.is_loss_reported(&self.cluster) || self.amnesia.is_loss_undetectable();
+            return Invariant::SilentLoss.require(is_excused, || error.to_string());
         }
         self.oracle.executions().check_answers(history)?;
         linearizable::check(history).map_err(|error| Invariant::Linearizable.violation(error.to_string()))

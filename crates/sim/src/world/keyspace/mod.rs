@@ -168,7 +168,7 @@ impl KeyspaceWorkload {
         member.promise_ttls(&mut run.model);
         member.check_keep_alives(&run.model)?;
         if let Some(view) = view {
-            member.renew_in_memory(&view, &mut run.model);
+            member.renew_in_memory(&view, &mut run.model, marks);
         }
         if leader != Some(node) {
             return Ok(LeaseWork::default());

@@ -161,8 +161,13 @@ impl World {
         }
         self.holds
             .check_turn(&self.cluster, node, &collected.step.events)?;
-        self.checker
-            .check_turn(&self.env, &mut self.cluster, &mut self.hosts, node, &collected)?;
+        self.checker.check_turn(
+            &mut self.env,
+            &mut self.cluster,
+            &mut self.hosts,
+            node,
+            &collected,
+        )?;
         let is_loss = |event: &&Event| matches!(event, Event::EntriesLost { .. });
         if let Some(event) = collected.step.events.iter().find(is_loss) {
             return self.noticed_own_loss(node, event);

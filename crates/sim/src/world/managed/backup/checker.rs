@@ -16,6 +16,7 @@ use super::store::{Change, lineage_of, log_number};
 use super::{ContinuousBackup, HealthReport};
 use crate::clock::FIRST_DAY;
 use crate::digest::Digest;
+use crate::exemption::Exemption;
 use crate::liveness::ServiceRule;
 use crate::scenario::Scenario;
 use crate::schedule::Time;
@@ -221,7 +222,12 @@ impl ContinuousBackup {
         // A successor that recognizes its predecessor's seats does not wait for the lease of a cluster without a quorum.
         let is_fenced = self.has_seats && !hosts.can_go_on(env, cluster, owner, |_| true);
         let has_lease = env.now() < heard + LEASE && !is_fenced;
-        let is_living = has_lease || is_calm && hosts.hosts().any(is_lively);
+        let has_lively_leader = is_calm && hosts.hosts().any(is_lively);
+        // A leader stops writing once a copy of a member has written to its lineage, so only the lease protects it.
+        if has_lively_leader && self.ledger.has_copy {
+            env.exempt(Exemption::DisplacedWriter);
+        }
+        let is_living = has_lease || has_lively_leader && !self.ledger.has_copy;
         let closes = !change.is_deletion && number.is_some() && self.ledger.heirs.contains_key(by);
         env.reach_healing(HealingMark::LineageTakenOver);
         ServiceRule::BackupHasOwner.require(closes && !is_living, || {
@@ -341,22 +347,29 @@ impl ContinuousBackup {
             .last()
             .zip(led)
             .map(|((_, write), led)| write.applied.max(led));
-        let is_hidden = self.has_hidden_damage();
         if has_finding {
             env.reach_healing(HealingMark::LossReported);
         }
-        has_finding || is_hidden || since.is_none_or(|since| env.now() < since + NOTICED_WITHIN)
+        if has_finding || since.is_none_or(|since| env.now() < since + NOTICED_WITHIN) {
+            env.exempt(Exemption::HarmedBucket);
+            return true;
+        }
+        self.excuses_hidden_damage(env)
     }
 
     /// True if a flipped bit may be why a restore fails. Only `verify` finds that in an object that was read back before.
-    fn has_hidden_damage(&self) -> bool {
+    fn excuses_hidden_damage(&self, env: &mut Environment) -> bool {
         let contents = &self.store.lock().locations[0];
         let is_still_rotten = |name: &String| {
             let object = contents.objects.get(name);
             object.is_some_and(|(_, made)| Some(*made) <= self.ledger.harmed_at)
         };
         let is_refused = self.ledger.restorable.iter().all(BTreeSet::is_empty);
-        is_refused && contents.rotten.iter().any(is_still_rotten)
+        let is_hidden = is_refused && contents.rotten.iter().any(is_still_rotten);
+        if is_hidden {
+            env.exempt(Exemption::HiddenCorruption);
+        }
+        is_hidden
     }
 
     /// Long after the last fault, a backup that is reported as current can be restored, even if the cluster is idle.
@@ -374,7 +387,7 @@ impl ContinuousBackup {
         let Some((claimed, write)) = self.ledger.newest_up_to(state, cluster_id, safe) else {
             return Ok(());
         };
-        let is_true = self.can_restore(env, keyspace, claimed)? || self.has_hidden_damage();
+        let is_true = self.can_restore(env, keyspace, claimed)? || self.excuses_hidden_damage(env);
         ServiceRule::SafeMeansRestorable.require_of(leader, is_true, || {
             format!(
                 "still reports index {safe} as backed up after fault injection ended, but restoring the \

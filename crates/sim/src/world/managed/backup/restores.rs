@@ -17,6 +17,7 @@ use super::store::{Store, lineage_of, log_number};
 use super::{ContinuousBackup, RETENTION, end_interleaving};
 use crate::clock::FIRST_DAY;
 use crate::digest::Digest;
+use crate::exemption::Exemption;
 use crate::liveness::ServiceRule;
 use crate::replicated::Replicated;
 use crate::schedule::Time;
@@ -350,6 +351,9 @@ impl ContinuousBackup {
             Err(_) => {}
         }
         let is_excused = self.ledger.has_wrong_time;
+        if is_excused && !is_right {
+            env.exempt(Exemption::WrongClocks);
+        }
         require_exact(is_right || is_excused, &(moment, span), &restored)
     }
 }

@@ -3,6 +3,7 @@
 pub(super) mod changes;
 mod deletion;
 pub(in crate::world) mod replacement;
+mod rollbacks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,13 +13,16 @@ use quorate_node::codec::MemberContext;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::{Backup, Next, Recovery, Site, Wanted};
 use quorate_node::storage::{Damage, RESTORED};
+use quorate_raft::invariants::View;
 use quorate_raft::{Entry, EntryId, Event, Index, MemberKind, NodeId, Payload};
 
+use self::rollbacks::Rollbacks;
 use super::backup::ContinuousBackup;
 use super::hosts::Hosts;
 use super::hosts::volume::{Condition, Data, Volume};
 use super::profile::TICK;
 use super::{Checked, HealingMark, host_of, letter, machine};
+use crate::exemption::Exemption;
 use crate::invariant::Violation;
 use crate::liveness::ServiceRule;
 use crate::ports::DriverOutputs;
@@ -66,27 +70,27 @@ pub(super) struct History {
     /// The index of the last of these.
     pub(super) changed: Index,
     pub(super) acknowledged: Vec<EntryId>,
-    /// True once a member has voted or acknowledged entries with an old copy of its data.
-    has_used_old_copy: bool,
-    /// True once that has cost the cluster a committed entry.
-    has_diverged: bool,
+    rollbacks: Rollbacks,
 }
 
 impl ManagedChecker {
     /// Notes that the node of a host can vote or acknowledge. A held node counts only once it does so.
     pub(super) fn note_part_taken(&mut self, cluster: &Cluster, hosts: &mut Hosts, host: usize) {
-        if !cluster.node(host).is_some_and(Process::is_held) {
-            self.note_data_used(hosts, host);
+        let process = cluster.node(host);
+        if !process.is_some_and(Process::is_held) {
+            self.note_data_used(hosts, host, process.map(Process::view));
         }
     }
 
-    fn note_data_used(&mut self, hosts: &mut Hosts, host: usize) {
+    fn note_data_used(&mut self, hosts: &mut Hosts, host: usize, view: Option<&View>) {
         if let Some(data) = hosts.data_mut(host)
             && data.condition == Condition::Stale
         {
             data.condition = Condition::Sound;
             data.was_stale = true;
-            self.of_mut(data.cluster).has_used_old_copy = true;
+            let history = self.of_mut(data.cluster);
+            let kept = view.map_or(Index::ZERO, |view| history.committed_in(view));
+            history.rollbacks.note_old_copy(kept);
             self.has_forgotten = true;
         }
     }
@@ -275,7 +279,7 @@ impl ManagedChecker {
     /// Follows and checks a turn of a managed node.
     pub(in crate::world) fn check_turn(
         &mut self,
-        env: &Environment,
+        env: &mut Environment,
         cluster: &mut Cluster,
         hosts: &mut Hosts,
         node: NodeId,
@@ -289,7 +293,7 @@ impl ManagedChecker {
         let last = view.last;
         let mut events = outputs.step.events.iter();
         if view.leader.is_some() || events.any(|event| matches!(event, Event::VoteGranted { .. })) {
-            self.note_data_used(hosts, host);
+            self.note_data_used(hosts, host, Some(&view));
         }
         if let Some(members) = &outputs.members {
             hosts.change_roster(host, |roster| roster.with_configuration(Arc::clone(members)));
@@ -301,14 +305,18 @@ impl ManagedChecker {
         if let Some(members) = &outputs.members {
             data.members = Arc::clone(members);
         }
+        let rollbacks = &mut self.of_mut(data.cluster).rollbacks;
+        rollbacks.note_log(last);
         for event in &outputs.step.events {
             let is_loss = matches!(
                 event,
                 Event::SecondLeader { .. } | Event::EntriesLost { .. } | Event::LeaderLacksCommitted(_)
             );
             if is_loss {
-                self.of_mut(data.cluster)
-                    .note_lost_entry(env, format!("{node} {event}"))?;
+                let exemption = rollbacks
+                    .excuse_report(event)
+                    .then_some(Exemption::ReportedRollback);
+                check_loss(env, exemption, format!("{node} {event}"))?;
             }
         }
         for entry in outputs.tasks.iter().flat_map(|task| &task.entries) {
@@ -319,7 +327,7 @@ impl ManagedChecker {
 
     fn check_commit(
         &mut self,
-        env: &Environment,
+        env: &mut Environment,
         cluster: &Cluster,
         hosts: &Hosts,
         node: NodeId,
@@ -342,17 +350,19 @@ impl ManagedChecker {
                 "{node} applied entry {id}, which differs from the committed entry {}",
                 known.id
             );
-            self.of_mut(cluster_id).note_lost_entry(env, detail)?;
+            let known = known.id;
+            let is_explained = self.of_mut(cluster_id).rollbacks.excuse_conflict(known, id);
+            check_loss(env, is_explained.then_some(Exemption::RolledBackEntry), detail)?;
         }
         let history = self.of(cluster_id);
-        if let Some(other) = self
-            .current
-            .filter(|current| *current != cluster_id && !self.is_forked)
-        {
+        if let Some(other) = self.current.filter(|current| *current != cluster_id) {
             let is_named = self.rash_line.as_ref().is_some_and(|line| line.cluster == other);
             let is_successor =
                 history.committed.is_empty() && (is_named || !hosts.can_go_on(env, cluster, other, |_| true));
-            ServiceRule::OneCluster.require(is_successor, || {
+            if self.is_forked && !is_successor {
+                env.exempt(Exemption::ForkedCluster);
+            }
+            ServiceRule::OneCluster.require(is_successor || self.is_forked, || {
                 format!(
                     "split brain: {node} committed entry {id} in cluster {cluster_id}, which conflicts with \
                      cluster {other}"
@@ -408,8 +418,7 @@ impl ManagedChecker {
             committed: BTreeMap::new(),
             changed: Index::ZERO,
             acknowledged,
-            has_used_old_copy: false,
-            has_diverged: false,
+            rollbacks: Rollbacks::default(),
         });
     }
 
@@ -440,9 +449,21 @@ impl ManagedChecker {
         &self.clusters
     }
 
-    /// True if old copies have made `cluster` lose a committed entry.
-    pub(super) fn has_diverged(&self, cluster: ClusterId) -> bool {
-        self.of(cluster).has_diverged
+    /// True if old copies have made the logs of `cluster` diverge, and `entry` is among the entries at stake.
+    pub(super) fn is_affected_by_rollback(&self, cluster: ClusterId, entry: EntryId) -> bool {
+        self.of(cluster).rollbacks.is_affected(entry)
+    }
+
+    /// True once a member of `cluster` has taken part with an old copy of its data.
+    pub(super) fn has_used_old_copy(&self, cluster: ClusterId) -> bool {
+        self.of(cluster).rollbacks.has_old_copy()
+    }
+
+    /// True if old copies have made the logs of any cluster diverge.
+    pub(super) fn has_diverged(&self) -> bool {
+        self.clusters
+            .iter()
+            .any(|history| history.rollbacks.has_diverged())
     }
 
     pub(super) fn was_stale_data_used(&self) -> bool {
@@ -494,12 +515,25 @@ impl History {
         self.committed.get(&index).map(|entry| entry.id)
     }
 
-    /// Reports a violation of G3, unless a disaster has restored this cluster from old copies. Raft cannot prevent that
-    /// loss, and the run continues in order to check the recoveries that follow.
-    fn note_lost_entry(&mut self, env: &Environment, detail: String) -> Checked {
-        self.has_diverged = self.has_used_old_copy && env.scenario() == Scenario::Recovery;
-        ServiceRule::WritesAreKept.require(self.has_diverged, || detail)
+    /// The index up to which a node's log certainly has the committed entries.
+    fn committed_in(&self, view: &View) -> Index {
+        // Entries of one term come from one leader, so a log that has the last one has all that precede it.
+        let mut candidates = self.committed.range(..=view.last.index);
+        let shared = candidates.rfind(|(_, entry)| entry.id.term == view.last.term);
+        shared
+            .map_or(Index::ZERO, |(index, _)| *index)
+            .max(view.commit_index)
     }
+}
+
+/// Reports a violation of G3, unless it has an exemption in the scenario `recovery`. That run continues in order to
+/// check the recoveries that follow. In the other scenarios, `World::excuse` ends the run.
+fn check_loss(env: &mut Environment, exemption: Option<Exemption>, detail: String) -> Checked {
+    let exemption = exemption.filter(|_| env.scenario() == Scenario::Recovery);
+    if let Some(exemption) = exemption {
+        env.exempt(exemption);
+    }
+    ServiceRule::WritesAreKept.require(exemption.is_some(), || detail)
 }
 
 /// Marks the directory of a host as refused, and checks that the node had a reason to refuse it.

@@ -11,7 +11,9 @@ use quorate_node::recovery::{Action, Intent, Loss, Plan, SourceId};
 use quorate_raft::{EntryId, Index, NodeId};
 
 use crate::digest::Digest;
+use crate::exemption::Exemption;
 use crate::liveness::ServiceRule;
+use crate::marks::Marks;
 use crate::scenario::Scenario;
 use crate::world::environment::Environment;
 use crate::world::managed::{Checked, HealingMark};
@@ -25,7 +27,7 @@ pub(in crate::world) struct Ledger {
     acknowledged: BTreeMap<Digest, (ClusterId, EntryId)>,
     /// The state with which each recovered cluster has started.
     origins: BTreeMap<ClusterId, Digest>,
-    /// The writes whose loss an operator has confirmed.
+    /// The writes whose loss an operator has confirmed, or that an earlier plan has lost because of a rollback.
     given_up: BTreeSet<Digest>,
 }
 
@@ -40,6 +42,9 @@ pub(in crate::world::managed) struct Contents {
 }
 
 pub(in crate::world::managed) type Sources = BTreeMap<SourceId, Contents>;
+
+/// Tells whether old copies have rolled back an entry of a cluster, or have given it a rival at its index.
+type IsAffected<'a> = &'a dyn Fn(ClusterId, EntryId) -> bool;
 
 impl Ledger {
     pub(in crate::world) fn note_applied(
@@ -69,22 +74,16 @@ impl Ledger {
         self.origins.insert(cluster, state);
     }
 
-    /// Stops tracking the writes of clusters in which old copies have overwritten committed entries. An entry ID no
-    /// longer identifies a write there, so no planner could compare their logs.
-    pub(in crate::world::managed) fn forget_writes_of(&mut self, has_diverged: impl Fn(ClusterId) -> bool) {
-        self.acknowledged
-            .retain(|_, (cluster, _)| !has_diverged(*cluster));
-    }
-
     /// Checks a plan that has become final, against the sources that its survey has reached.
     pub(in crate::world::managed) fn check_plan(
         &mut self,
         env: &mut Environment,
         plan: &Plan,
         sources: &Sources,
+        is_affected: IsAffected<'_>,
     ) -> Checked {
         let Some(rebuild) = plan.rebuild() else {
-            return self.check_continuation(plan, sources);
+            return self.check_continuation(env, plan, sources, is_affected);
         };
         let chosen = sources
             .get(&rebuild.source.id)
@@ -114,10 +113,18 @@ impl Ledger {
                     && chosen.last.term > source.last.term
                     && !is_known_committed;
                 let was_given_up = !is_same_cluster && self.given_up.contains(&write);
-                RULE.require(
-                    (is_requested && listed.is_some()) || is_undecidable || was_given_up,
-                    || format!("the acknowledged write {entry} in {id} is lost by {plan:?}"),
-                )?;
+                if (is_requested && listed.is_some()) || was_given_up {
+                    continue;
+                }
+                if is_undecidable {
+                    env.exempt(Exemption::UndecidableConflict);
+                    continue;
+                }
+                RULE.require(self.is_lost_to_rollback(write, chosen, is_affected), || {
+                    format!("the acknowledged write {entry} in {id} is lost by {plan:?}")
+                })?;
+                env.exempt(Exemption::RolledBackSource);
+                self.given_up.insert(write);
             }
             if source.state.is_some() && !kept.is_subset(&self.writes_in(source.state)) {
                 env.reach_healing(if matches!(id, SourceId::Backup(_)) {
@@ -138,31 +145,53 @@ impl Ledger {
         Ok(())
     }
 
-    /// Checks that `state`, which the only remaining cluster has reached, has all writes of that cluster up to `applied`.
+    /// Checks that the leader of the only remaining cluster has all writes of that cluster up to its commit index.
     pub(in crate::world::managed) fn check_final_state(
         &self,
-        cluster: ClusterId,
-        applied: Index,
-        state: Digest,
+        marks: &mut Marks,
+        leader: &Contents,
+        is_affected: IsAffected<'_>,
     ) -> Checked {
-        let kept = self.writes_in(Some(state));
-        for (write, (owner, entry)) in &self.acknowledged {
-            let is_expected = *owner == cluster && entry.index <= applied;
-            ServiceRule::WritesAreKept.require(!is_expected || kept.contains(write), || {
-                format!("cluster {cluster} has lost its acknowledged write {entry}")
-            })?;
+        let kept = self.writes_in(leader.state);
+        for (write, (cluster, entry)) in &self.acknowledged {
+            let is_expected = *cluster == leader.cluster && entry.index <= leader.committed;
+            if is_expected && !kept.contains(write) {
+                let is_exempt = self.is_lost_to_rollback(*write, leader, is_affected);
+                ServiceRule::WritesAreKept.require(is_exempt, || {
+                    format!("cluster {cluster} has lost its acknowledged write {entry}")
+                })?;
+                marks.exempt(Exemption::RolledBackWrite);
+            }
         }
         Ok(())
     }
 
+    /// True if `write` and `survivor` are on different sides of a fork that old copies have caused. Terms and indexes
+    /// do not order such logs, so no planner could compare them.
+    fn is_lost_to_rollback(&self, write: Digest, survivor: &Contents, is_affected: IsAffected<'_>) -> bool {
+        let (owner, _) = self.acknowledged[&write];
+        let on_one_side = &self.writes_in(Some(write)) ^ &self.writes_in(survivor.state);
+        let entries = on_one_side.iter().map(|write| self.acknowledged[write]);
+        // The survivor's side may consist of entries that no client was told of.
+        entries
+            .chain([(survivor.cluster, survivor.last)])
+            .any(|(cluster, entry)| cluster == owner && is_affected(cluster, entry))
+    }
+
     /// A member of another cluster may leave writes behind only if the operator has chosen that.
-    fn check_continuation(&mut self, plan: &Plan, sources: &Sources) -> Checked {
+    fn check_continuation(
+        &mut self,
+        env: &mut Environment,
+        plan: &Plan,
+        sources: &Sources,
+        is_affected: IsAffected<'_>,
+    ) -> Checked {
         let Action::Continue(cluster) = plan.action else {
             return Ok(());
         };
         let continuing = sources.values().filter(|source| source.cluster == cluster);
-        let states = Vec::from_iter(continuing.filter_map(|source| source.state));
-        let kept = BTreeSet::from_iter(states.iter().flat_map(|state| self.writes_in(Some(*state))));
+        let survivors = Vec::from_iter(continuing.filter(|source| source.state.is_some()));
+        let kept = BTreeSet::from_iter(survivors.iter().flat_map(|source| self.writes_in(source.state)));
         let left_behind = sources.iter().filter(|(id, source)| {
             let is_rejoining = matches!(id, SourceId::Member(name, _) if plan.rejoining.contains(name));
             is_rejoining && source.cluster != cluster
@@ -172,12 +201,18 @@ impl Ledger {
                 self.give_up(source, &kept);
             }
         }
+        // If only a witness of the cluster was reached, the sources do not show what the cluster has.
+        let Some(survivor) = survivors.first() else {
+            return Ok(());
+        };
         for (id, source) in left_behind {
             let lost = &self.writes_in(source.state) - &kept;
-            // If only a witness of the cluster was reached, the sources do not show what the cluster has.
-            RULE.require(states.is_empty() || lost.is_subset(&self.given_up), || {
-                format!("acknowledged writes in {id} are lost by {plan:?}")
-            })?;
+            for write in lost.difference(&self.given_up) {
+                RULE.require(self.is_lost_to_rollback(*write, survivor, is_affected), || {
+                    format!("acknowledged writes in {id} are lost by {plan:?}")
+                })?;
+                env.exempt(Exemption::RolledBackSource);
+            }
         }
         Ok(())
     }
@@ -208,3 +243,77 @@ fn listed_loss<'a>(plan: &'a Plan, source: &SourceId) -> Option<&'a Loss> {
 }
 
 const RULE: ServiceRule = ServiceRule::RecoveryKeepsWrites;
+
+#[cfg(test)]
+mod tests {
+    use quorate_raft::Term;
+
+    use super::*;
+
+    const CLUSTER: ClusterId = ClusterId(1);
+
+    /// Acknowledges a write that follows `before`, and returns the contents of a member that has applied it.
+    fn write(ledger: &mut Ledger, before: Option<&Contents>, term: u64, index: u64) -> Contents {
+        let last = EntryId {
+            term: Term(term),
+            index: Index(index),
+        };
+        let before = before.and_then(|before| before.state).unwrap_or(Digest::EMPTY);
+        let after = before.number(term).number(index);
+        ledger.note_transition([before, after]);
+        ledger.acknowledged.insert(after, (CLUSTER, last));
+        Contents {
+            cluster: CLUSTER,
+            last,
+            committed: last.index,
+            state: Some(after),
+        }
+    }
+
+    /// Old copies have replaced the write at index 2. Returns the state after the write that follows its rival.
+    fn diverge(ledger: &mut Ledger) -> Contents {
+        let common = write(ledger, None, 1, 1);
+        write(ledger, Some(&common), 1, 2);
+        let rival = write(ledger, Some(&common), 2, 2);
+        write(ledger, Some(&rival), 2, 3)
+    }
+
+    fn is_affected(_: ClusterId, entry: EntryId) -> bool {
+        entry.index == Index(2)
+    }
+
+    #[test]
+    fn rolled_back_write_is_exempt_and_counted() {
+        let mut ledger = Ledger::default();
+        let leader = diverge(&mut ledger);
+        let mut marks = Marks::new();
+        assert_eq!(
+            ledger.check_final_state(&mut marks, &leader, &is_affected),
+            Ok(())
+        );
+        assert_eq!(marks.exemptions().map(|(_, count)| count).sum::<u64>(), 1);
+    }
+
+    #[test]
+    fn later_write_of_a_diverged_cluster_must_be_kept() {
+        let mut ledger = Ledger::default();
+        let before = diverge(&mut ledger);
+        write(&mut ledger, Some(&before), 2, 4);
+        let leader = write(&mut ledger, Some(&before), 3, 5);
+        let checked = ledger.check_final_state(&mut Marks::new(), &leader, &is_affected);
+        assert!(
+            checked
+                .unwrap_err()
+                .detail
+                .contains("has lost its acknowledged write")
+        );
+    }
+
+    #[test]
+    fn lagging_source_on_the_same_side_of_a_fork_is_not_exempt() {
+        let mut ledger = Ledger::default();
+        let lagging = diverge(&mut ledger);
+        let newer = write(&mut ledger, Some(&lagging), 2, 4);
+        assert!(!ledger.is_lost_to_rollback(newer.state.unwrap(), &lagging, &is_affected));
+    }
+}

@@ -87,12 +87,9 @@ impl World {
 
     fn finish_recoveries(&mut self, leader: usize) -> Checked {
         let last = BackedUp::of(&mut self.cluster, &self.recoveries.revisions, leader).contents;
-        let state = last.state.expect("a leader has a state");
-        if !self.checker.has_diverged(last.cluster) {
-            self.recoveries
-                .ledger
-                .check_final_state(last.cluster, last.committed, state)?;
-        }
+        let is_affected = |cluster, entry| self.checker.is_affected_by_rollback(cluster, entry);
+        let ledger = &self.recoveries.ledger;
+        ledger.check_final_state(self.env.marks_mut(), &last, &is_affected)?;
         self.convergence.end(&mut self.env, HealingMark::Converged);
         Ok(())
     }

@@ -24,6 +24,7 @@ use super::convergence::{AFTERMATH, LIMIT, STEADY, has_listed_data, wanted_membe
 use super::profile::TICK;
 use super::recovery::RecoveryEvent;
 use super::{Checked, Event, HealingMark, Local, letter, machine};
+use crate::exemption::Exemption;
 use crate::invariant::Violation;
 use crate::liveness::ServiceRule;
 use crate::scenario::Scenario;
@@ -345,15 +346,18 @@ impl World {
             && (is_forbidden || has_listed_data(&self.cluster, &self.hosts, &self.admin, &self.checker)))
     }
 
-    /// Ends the run early if a rule is broken after an old copy has taken part. No assertion is excused, and neither
-    /// is G21 or any rule in the scenario `recovery`, because those are about old copies.
+    /// Ends the run early if an old copy has broken one of two rules: G3 for an entry that the copy has rolled back, or
+    /// G1, because the copy has forgotten a recovery. The scenario `recovery` is about old copies, and never ends early.
     pub(in crate::world) fn excuse(&mut self, violation: Violation) -> Checked {
-        let rule = ServiceRule::split(&violation.detail).map(|(rule, _)| rule);
-        let is_excusable = rule.is_some_and(|rule| rule != ServiceRule::BackupIsHeeded)
-            && self.env.scenario() != Scenario::Recovery;
-        if !self.checker.was_stale_data_used() || !is_excusable {
+        let is_excused = match ServiceRule::split(&violation.detail) {
+            Some((ServiceRule::WritesAreKept, _)) => self.checker.has_diverged(),
+            Some((ServiceRule::OneCluster, _)) => self.checker.was_stale_data_used(),
+            Some(_) | None => false,
+        };
+        if !is_excused || self.env.scenario() == Scenario::Recovery {
             return Err(violation);
         }
+        self.env.exempt(Exemption::UndetectedOldCopy);
         self.env.note(violation.detail);
         self.convergence.end(&mut self.env, HealingMark::CopyUnnoticed);
         Ok(())

@@ -200,8 +200,8 @@ impl World {
             let plan = coordinator.plan();
             let ledger = &mut self.recoveries.ledger;
             let sources = session.sources(&self.env, &mut self.cluster, &mut self.keyspace, ledger);
-            ledger.forget_writes_of(|cluster| self.checker.has_diverged(cluster));
-            ledger.check_plan(&mut self.env, plan, &sources)?;
+            let is_affected = |cluster, entry| self.checker.is_affected_by_rollback(cluster, entry);
+            ledger.check_plan(&mut self.env, plan, &sources, &is_affected)?;
             let revisions = &mut self.recoveries.revisions;
             revisions.check_plan(coordinator.attempt(), plan, &sources)?;
             self.recoveries.has_missed_member |= plan.rebuild().is_some() && !session.has_reached_all();

@@ -169,9 +169,11 @@ impl World {
         };
         let cluster_id = self.cluster.server(machine(host)).owner.0;
         let is_line_refused = matches!(peers.newer_source, Some(SourceId::Backup(_)));
-        // A hold must not keep a cluster without losses from electing a leader.
+        // A hold must not keep a cluster without losses from electing a leader. An old copy counts as sound once it has
+        // taken part, for example during an outage of the bucket, but it still lacks entries.
         let is_stuck = node.is_held()
             && (self.backup.has_copy_led()
+                || self.checker.has_used_old_copy(cluster_id)
                 || !self
                     .hosts
                     .can_go_on(&self.env, &self.cluster, cluster_id, |_| true));
