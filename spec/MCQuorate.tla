@@ -26,9 +26,20 @@ Bounds ==
             /\ Len(log) - confs <= MaxPlain
 
 Alike ==
-    Permutations(FirstVoters \ {FirstLeader}) \cup Permutations(Nodes \ FirstVoters)
+    LET full == Nodes \ Witnesses
+    IN  Permutations((full \cap FirstVoters) \ {FirstLeader}) \cup Permutations(full \ FirstVoters)
 
 PlainOf(log, term) == Cardinality({i \in 1..Len(log) : log[i] = Plain(term)})
+
+\* These two must be violated.  That shows that the bounds allow what a configuration is meant to check.
+WitnessNeverDecides ==
+    \A t \in Terms : \A n \in Nodes :
+        (t > 1 /\ IsWaiting(n, "leader", t) /\ commit[n] > 1) =>
+            HasQuorum(Conf(n), Agreeing(n, commit[n]) \ Witnesses)
+
+NewMemberNeverLeads ==
+    \A n \in Nodes \ FirstVoters :
+        ~(role[n] = "leader" /\ Conf(n).pending = {} /\ commit[n] >= ConfIndex(Mem(n).log))
 
 \* Nothing but LearnTerm depends on the highest term seen.
 Relevant == <<hist, role, commit, asks, grants, led, committed>>
@@ -84,7 +95,8 @@ LedInit ==
         /\ asks = {}
         /\ grants = {}
         /\ led = (1 :> [by |-> {FirstLeader}, log |-> entry, commit |-> 0,
-                       acks |-> [NoAcks EXCEPT ![FirstLeader] = 1]])
+                       acks |-> [NoAcks EXCEPT ![FirstLeader] = 1],
+                       stored |-> IF Witnesses = {} THEN 0 ELSE 1])
         /\ committed = <<>>
 
 FastDisks == LedInit /\ [][FastNext]_vars

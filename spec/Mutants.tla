@@ -51,6 +51,9 @@ Incoming(c, set) == Majority(set, c.voters)
 \* A configuration is in effect when it is committed.
 LateConf(n) == ConfOf(SubSeq(Mem(n).log, 1, commit[n]))
 
+\* A witness is sent entries that no full member has on its disk.
+WholeLog(term) == Len(led[term].log)
+
 \* Paper, figure 8: two nodes lead by turns.
 Figure8 ==
     /\ Bounds

@@ -26,7 +26,7 @@ EXTENDS Naturals, Sequences, FiniteSets, TLC
 CONSTANTS
     Nodes,        \* All that will ever take part.
     FirstVoters,  \* The voters before the first change.
-    Witnesses,    \* Vote, and never campaign.
+    Witnesses,    \* Vote, never campaign, and store entries without their commands.
     Targets,      \* What operators may ask for: records [voters, learners].
     Snapshots,    \* Whether snapshots are taken and sent.
     Remembers,    \* Whether a node may know after a crash what was committed, without a snapshot.
@@ -40,7 +40,7 @@ VARIABLES
     seen,       \* The highest term that any node was ever in.
     asks,       \* Requests for votes that were sent: [term, from, last].
     grants,     \* Votes that were sent and that a candidate waits for: [term, voter, to].
-    led,        \* Per term that was led: [by, log, commit, acks].
+    led,        \* Per term that was led: [by, log, commit, acks, stored].
     committed   \* What was committed first by whom: a sequence of [entry, by].
 
 vars == <<hist, role, commit, seen, asks, grants, led, committed>>
@@ -167,9 +167,14 @@ GrantsOf(n, s) ==
     THEN {[term |-> s.term, voter |-> n, to |-> s.vote]}
     ELSE {}
 
+\* How much of its log a leader knows to be on a full member's disk.  Only witnesses depend on it.
+StoredAfter(n, s) ==
+    IF Witnesses = {} \/ n \in Witnesses THEN led[s.term].stored
+    ELSE Max(led[s.term].stored, s.match)
+
 Acknowledge(n, s) ==
     IF s.term \in DOMAIN led /\ \E m \in Nodes : IsWaiting(m, "leader", s.term)
-    THEN [led EXCEPT ![s.term].acks[n] = Max(@, s.match)]
+    THEN [led EXCEPT ![s.term].acks[n] = Max(@, s.match), ![s.term].stored = StoredAfter(n, s)]
     ELSE led
 
 \* The next state is on the disk; what promised it may leave, unless the term has passed.
@@ -237,7 +242,7 @@ Lead(n) ==
     /\ HasQuorum(Conf(n), VotersFor(n))
     /\ LET s     == Mem(n)
            log   == Append(s.log, Plain(s.term))
-           elect == [by |-> {n}, log |-> log, commit |-> commit[n], acks |-> NoAcks]
+           elect == [by |-> {n}, log |-> log, commit |-> commit[n], acks |-> NoAcks, stored |-> 0]
        IN /\ Write(n, [s EXCEPT !.log = log, !.match = Len(log)])
           /\ led' = IF s.term \in DOMAIN led THEN [led EXCEPT ![s.term].by = @ \cup {n}]
                     ELSE led @@ (s.term :> elect)
@@ -276,12 +281,17 @@ Hears(n, term) == term >= Mem(n).term /\ n \notin led[term].by
 Follow(n) ==
     IF role[n] = "follower" THEN UNCHANGED <<role, grants, led>> ELSE Resign(n)
 
+\* A witness is sent only entries that are committed or on a full member's disk.  The code also
+\* waits for every responsive full voter, which depends on timers and is not modeled.
+WitnessLimit(term) == Max(led[term].stored, led[term].commit)
+
 \* Paper 5.3: a slice of the leader's log arrives, prev + 1 to upto; none for a heartbeat.
 Receive(n, term, prev, upto) ==
     LET s      == Adopt(Mem(n), term)
         leader == led[term].log
         log    == Splice(s.log, prev, SubSeq(leader, prev + 1, upto))
     IN  /\ Hears(n, term)
+        /\ n \in Witnesses => upto <= WitnessLimit(term)
         /\ Contains(s.log, prev, IF prev = 0 THEN 0 ELSE leader[prev].term)
         /\ SubSeq(log, 1, commit[n]) = SubSeq(s.log, 1, commit[n])
         /\ LET after == [s EXCEPT !.log = log, !.match = Max(@, upto)] IN
@@ -473,6 +483,16 @@ AcknowledgedIsDurable ==
         Disk(m).term <= t =>
             /\ led[t].acks[m] <= Len(Disk(m).log)
             /\ SubSeq(Disk(m).log, 1, led[t].acks[m]) = SubSeq(led[t].log, 1, led[t].acks[m])
+
+\* The command of every committed entry is on the disk of a full member.
+CommandsAreStored ==
+    \A i \in 1..Len(committed) :
+        \E n \in Nodes \ Witnesses : Contains(Disk(n).log, i, committed[i].entry.term)
+
+\* Even if all nodes crash, each witness can vote for some full member.
+WitnessCanVote ==
+    \A w \in Witnesses :
+        \E n \in Nodes \ Witnesses : UpToDate(LastId(Disk(n).log), Disk(w).log)
 
 \* Thesis 6.4: the nodes that can still confirm a read of leader n.  A heartbeat response and a follower's
 \* read request both show this of their sender.  Its term in memory is at least the one on its disk.

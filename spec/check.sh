@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks the specification of the protocol with TLC.
 #
-#   spec/check.sh            the small configurations, less than a minute on one core
+#   spec/check.sh            the small configurations, about three minutes on one core
 #   spec/check.sh fetch      the same where pre-candidates fetch logs, some minutes
 #   spec/check.sh large      the large ones, by hand
 #   spec/check.sh mutants    breaks one rule at a time; TLC must find each
@@ -87,6 +87,9 @@ breaks() {
     rm -rf "$cfg" "$(dirname "$out")"
 }
 
+# reaches BASE INVARIANT: BASE reaches a state that this invariant denies, so its bounds are wide enough.
+reaches() { breaks "$1 (coverage)" "$2" "$1" -e "/^INVARIANTS/a\    $2"; }
+
 # met: how many lines of a run were met, in order.
 met() { sed -nE 's/^<<"met", ([0-9]+)>>$/\1/p' "$out" | sort -n | tail -n 1; }
 
@@ -124,6 +127,10 @@ without() { echo "/^    $1\$/d"; }
 small() {
     holds disks
     holds members
+    holds witness
+    holds add
+    reaches witness WitnessNeverDecides
+    reaches add NewMemberNeverLeads
 }
 
 fetch() {
@@ -158,6 +165,7 @@ mutants() {
     breaks union-quorum SuccessiveQuorumsMeet members -e "$(put HasQuorum Union)"
     breaks incoming-quorum SuccessiveQuorumsMeet members -e "$(put HasQuorum Incoming)"
     breaks incoming-read ReadIndexIsCurrent members -e "$(put ConfirmsRead Incoming)"
+    breaks hasty-witness WitnessCanVote witness -e "$(put WitnessLimit WholeLog)"
     breaks late-conf ElectionSafety members -e "$(put Conf LateConf)"
 }
 
