@@ -97,6 +97,9 @@ impl FaultInjector {
         cluster: &Cluster,
         near: Option<NodeId>,
     ) -> Option<(Strike, Rng)> {
+        if cluster.remaining_nodes().is_empty() {
+            return None;
+        }
         self.strikes += 1;
         let mut rng = Rng::new(env.seed(), Stream::Strike(self.strikes));
         let fault = *rng.pick(&env.profile().strikes);
