@@ -41,7 +41,7 @@ marks! {
     Recovered "recovered" "A survivor began a new cluster.";
     Healed "healed" "The run ended with the wanted members.";
     Waiting "waiting" "The run ended with processes that rightly waited for a backup.";
-    CopyUnnoticed "copy-unnoticed" "The run ended early: an old copy had met no peer that remembered more, and broke G1 or G3.";
+    CopyUnnoticed "copy-unnoticed" "The run ended early, because an undetected old copy broke G1 or G3.";
     TwoHistories "two-histories" "A cluster began beside another one, which no list led to. Both were kept.";
     HistoryChosen "history-chosen" "Health reported two clusters, and the person chose one.";
     ListTakenBack "list-taken-back" "The person listed the members with the data again.";

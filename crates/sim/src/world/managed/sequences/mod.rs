@@ -347,7 +347,7 @@ impl World {
     }
 
     /// Ends the run early if an old copy has broken one of two rules: G3 for an entry that the copy has rolled back, or
-    /// G1, because the copy has forgotten a recovery. The scenario `recovery` is about old copies, and never ends early.
+    /// G1, because the copy has forgotten a recovery. Runs of the scenario `recovery` never end early.
     pub(in crate::world) fn excuse(&mut self, violation: Violation) -> Checked {
         let is_excused = match ServiceRule::split(&violation.detail) {
             Some((ServiceRule::WritesAreKept, _)) => self.checker.has_diverged(),
