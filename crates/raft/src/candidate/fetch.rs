@@ -88,7 +88,10 @@ impl PreCandidate {
             | PreVerdict::HasLeader
             | PreVerdict::TermPassed => None,
         };
-        self.answers.iter().filter_map(longer).max()
+        // A held voter denies in the same way, although it may have nothing to offer. An empty answer would start the
+        // next attempt at once, and the two nodes would exchange messages without a pause.
+        let best = self.answers.iter().filter_map(longer).max();
+        best.filter(|(last, _)| *last > core.log.last())
     }
 
     fn ask_after(&mut self, core: &mut Core, from: NodeId, goal: EntryId, agreed: EntryId) {
