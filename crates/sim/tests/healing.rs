@@ -188,6 +188,12 @@ fn rollback_exemptions_are_counted() {
     );
 }
 
+/// The member was paused for half a minute, in which the others created a cluster and its backup.
+#[test]
+fn paused_joiner_does_not_trust_an_earlier_empty_backup() {
+    run_in("backup", 4_002_735, 0);
+}
+
 /// The last member stopped because it detected that it had lost entries.
 #[test]
 fn run_continues_after_all_members_have_stopped() {

@@ -93,20 +93,29 @@ impl Shared {
     }
 }
 
-/// Polls the configured backup location until the receiver is dropped.
-pub(super) fn poll_backup(
-    config: &Config,
-    shared: &Arc<Shared>,
-) -> Result<watch::Receiver<Backup>, StartError> {
+/// The last answer of the backup location and the time of its arrival, if a backup is configured.
+pub(super) struct BackupWatch(Option<watch::Receiver<(Backup, Instant)>>);
+
+impl BackupWatch {
+    pub(super) fn current(&self) -> Backup {
+        let Some(receiver) = &self.0 else {
+            return Backup::Absent;
+        };
+        let (backup, answered_at) = receiver.borrow().clone();
+        backup.after(answered_at.elapsed())
+    }
+}
+
+/// Polls the configured backup location until the result is dropped.
+pub(super) fn poll_backup(config: &Config, shared: &Arc<Shared>) -> Result<BackupWatch, StartError> {
     let Some(archive) = &config.archive else {
-        return Ok(watch::channel(Backup::Absent).1);
+        return Ok(BackupWatch(None));
     };
     let lookup = archive.lookup(&config.data_dir).map_err(StartError::of_archive)?;
     *shared.lookup.lock() = Some(Arc::clone(&lookup));
     let shared = Arc::clone(shared);
-    let (sender, receiver) = watch::channel(Backup::Unknown(
-        "no response from the backup location yet".to_owned(),
-    ));
+    let unanswered = Backup::Unknown("no response from the backup location yet".to_owned());
+    let (sender, receiver) = watch::channel((unanswered, Instant::now()));
     let poll = move || match shared.restore_backoff() {
         Some(problem) => Backup::Unknown(problem),
         None => lookup.look(&shared.list.get()),
@@ -116,12 +125,12 @@ pub(super) fn poll_backup(
     std::thread::Builder::new()
         .name("backup".to_owned())
         .spawn(move || {
-            while sender.send(poll()).is_ok() {
+            while sender.send((poll(), Instant::now())).is_ok() {
                 std::thread::sleep(CHECK_BACKUP_EVERY);
             }
         })
         .map_err(StartError::System)?;
-    Ok(receiver)
+    Ok(BackupWatch(Some(receiver)))
 }
 
 /// Short, because the cluster is unavailable until a restore succeeds.

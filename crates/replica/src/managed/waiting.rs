@@ -77,7 +77,7 @@ impl Managed {
                 wanted: shared.list.refreshed().await,
                 now: begun.elapsed(),
                 fresh_id: random_member_id()?,
-                backup: backup.borrow().clone(),
+                backup: backup.current(),
                 expects_cluster: config.start == Start::Join,
             };
             match self

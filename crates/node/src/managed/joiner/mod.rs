@@ -64,6 +64,22 @@ pub enum Backup {
     Restorable,
 }
 
+impl Backup {
+    /// Returns what is known if the location's last answer is `age` old.
+    ///
+    /// While the process was paused or the location hung, another cluster may have begun to write there.
+    #[must_use]
+    pub fn after(self, age: Duration) -> Self {
+        if self == Self::Absent && age > EMPTY_BACKUP_LIFETIME {
+            return Self::Unknown("the backup location has stopped responding".to_owned());
+        }
+        self
+    }
+}
+
+/// How long an empty backup location is assumed to stay empty. It is polled several times in that period.
+const EMPTY_BACKUP_LIFETIME: Duration = Duration::from_secs(10);
+
 /// The member ID and configuration with which a node starts in an empty data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {

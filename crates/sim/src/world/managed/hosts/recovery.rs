@@ -27,13 +27,22 @@ use crate::world::managed::{letter, machine};
 
 /// A joiner's knowledge of the backup.
 pub(in crate::world::managed) struct Look {
-    pub(in crate::world::managed) seen: Backup,
+    seen: Backup,
+    /// The time at which that answer arrived. It is `None` until then, and without a backup.
+    seen_at: Option<Time>,
     /// The answer that is on its way.
     coming: Backup,
     /// The time at which that answer arrives.
     arrives: Time,
     /// The time of the first look.
     pub(in crate::world::managed) began: Time,
+}
+
+impl Look {
+    pub(in crate::world::managed) fn current(&self, now: Time) -> Backup {
+        let age = self.seen_at.map_or(Duration::ZERO, |arrival| now.since(arrival));
+        self.seen.clone().after(age)
+    }
 }
 
 /// The data directory of a new cluster.
@@ -58,7 +67,7 @@ impl Hosts {
             let arrives = env.now() + env.managed_rng().span(Duration::ZERO, CHECK_BACKUP_EVERY);
             let look = &mut self.host_mut(host).look;
             look.seen = std::mem::replace(&mut look.coming, answer);
-            look.arrives = arrives;
+            look.seen_at = Some(std::mem::replace(&mut look.arrives, arrives));
         }
     }
 
@@ -147,6 +156,7 @@ pub(in crate::world::managed) fn first_look(env: &Environment, backup: &Continuo
         coming: seen.clone(),
         arrives: env.now(),
         seen,
+        seen_at: None,
         began: env.now(),
     }
 }

@@ -64,7 +64,7 @@ impl Hosts {
             wanted,
             now: env.elapsed(),
             fresh_id: NodeId(draw_id(env)),
-            backup: self.host(host).look.seen.clone(),
+            backup: self.host(host).look.current(env.now()),
             expects_cluster: admin.says_existing(clients),
         }
     }
