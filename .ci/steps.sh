@@ -670,6 +670,16 @@ step_many_seeds() {
     simulate startup 50000
 }
 
+# 100 fresh sequences of operations and accidents on real clusters, also beside the previous release.
+step_sequences() {
+    needs_namespaces && needs ip:iproute2 openssl faketime etcdctl:etcd-client etcd:etcd-server || return
+    step_build_releases && build_release && cargo build --quiet --example tally || return
+    # Only a whole block of seeds is certain to cover every combination.
+    local seed=$(($(fresh_seed) / 100 * 100))
+    scenarios "sequences from seed $seed" 14400 tests/sequences -n 6 --seed="$seed" --seeds=100 \
+        --application="$target/debug/examples/tally" --old-quorate="$scratch/${releases[-1]}/quorate"
+}
+
 # A lone member serves again after each of a few hundred flipped bits.
 step_flipped_bits() { QUORATE_BAD_BITS=10 check "flipped bits" cargo test --test e2e bad_bits::; }
 

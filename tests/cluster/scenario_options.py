@@ -36,6 +36,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     add("--cutovers", type=positive, default=10, metavar="N", help="cutovers and rollbacks in succession (default: 10)")
     add("--faults", type=positive, default=200, metavar="N", help="random faults to inject (default: 200)")
 
+    add = parser.getgroup("sequences", "random sequences of operations").addoption
+    add("--steps", type=positive, default=10, metavar="N", help="steps in each sequence (default: 10)")
+    add("--kind", action="append", metavar="KIND", help="draw only this kind of deployment (repeatable)")
+    add("--sequence", metavar="TEXT", help="run the sequence that a failure has printed")
+    add("--no-shortening", action="store_true", help="report a failure without searching for a shorter sequence")
+
 
 def binary_path(config: pytest.Config) -> Path:
     return Path(config.getoption("--quorate") or config.rootpath / "target/release/quorate").resolve()

@@ -1,0 +1,219 @@
+"""What an operator does on purpose, following the manual."""
+
+import copy
+import subprocess
+
+from installation import EXISTING, is_running
+from launcher import Failure, Node
+from properties import follow_advice, read
+from steps import has_backup, has_peers, has_standby, is_server, step
+from world import World
+
+
+def sometimes_stop_a_member(world: World) -> None:
+    """The member misses the operation, and is started again afterward."""
+    if has_peers(world.layout) and world.rng.random() < 0.3:
+        node = world.minority()[0]
+        world.cluster.transcript.append(f"kill {node.name}")
+        node.kill()
+
+
+@step()
+def add_member(world: World) -> None:
+    cluster = world.cluster
+    # A file cannot list exactly two members.
+    for _ in range(2 if len(cluster.listed) == 1 else 1):
+        node = cluster.add(f"m{len(cluster.nodes)}")
+        if world.layout.is_managed:
+            cluster.listed = [*cluster.listed, node]
+        else:
+            join_unmanaged(world, node)
+    cluster.distribute()
+
+
+def join_unmanaged(world: World, node: Node) -> None:
+    cluster = world.cluster
+    flags = cluster.admin_flags()
+    cluster.administer(
+        "ctl", "member", "add", node.name, "--learner", "--peer-urls", node.peer_url, *flags, done="already exists"
+    )
+    node.flags.append(EXISTING)
+    cluster.listed = [*cluster.listed, node]
+    cluster.distribute()
+    cluster.start(node)
+    cluster.administer("ctl", "member", "promote", member_id(world, node), *flags, done="can only promote a learner")
+
+
+@step()
+def remove_member(world: World) -> None:
+    cluster = world.cluster
+    if sum(not node.is_standby for node in cluster.listed) == world.layout.size:
+        add_member(world)
+        follow_advice(world)
+    candidates = [node for node in cluster.listed if not node.is_witness and not node.is_standby]
+    removed = world.rng.sample(candidates, 2 if len(cluster.listed) == 3 else 1)
+    cluster.transcript.append(f"remove {' '.join(node.name for node in removed)}")
+    cluster.listed = [node for node in cluster.listed if node not in removed]
+    if not world.layout.is_managed:
+        for node in removed:
+            cluster.administer(
+                "ctl", "member", "remove", member_id(world, node), *cluster.admin_flags(), done="not found"
+            )
+    cluster.distribute(*removed)
+    cluster.wait("the removed members to exit", lambda: not any(map(is_running, removed)))
+
+
+def member_id(world: World, node: Node) -> str:
+    members = world.cluster.call(world.cluster.listed[0], "cluster/member/list", {"linearizable": True})["members"]
+    (member,) = [it for it in members if it.get("name") == node.name or node.peer_url in it["peerURLs"]]
+    return f"{int(member['ID']):x}"
+
+
+@step()
+def change_address(world: World) -> None:
+    cluster = world.cluster
+    node = world.rng.choice(cluster.listed)
+    cluster.transcript.append(f"move {node.name}")
+    if world.layout.is_managed:
+        cluster.move(node)
+    else:
+        command = ["ctl", "member", "update", member_id(world, node), *cluster.admin_flags()]
+        cluster.move(node)
+        cluster.administer(*command, "--peer-urls", node.peer_url)
+    cluster.distribute()
+    cluster.restart(node)
+
+
+@step(is_server)
+def issue_credentials(world: World) -> None:
+    cluster = world.cluster
+    user = f"user{len(world.users)}"
+    sometimes_stop_a_member(world)
+    if world.layout.issues_certificates:
+        cluster.administer("credentials", "issue", user, "--prefix", f"{user}/")
+    else:
+        cluster.administer("ctl", "user", "add", f"{user}:password", *cluster.admin_flags(), done="already exists")
+        cluster.administer("ctl", "user", "grant-role", user, "root", *cluster.admin_flags())
+    world.users[user] = True
+
+
+@step(is_server)
+def revoke_credentials(world: World) -> None:
+    cluster = world.cluster
+    if not any(world.users.values()):
+        issue_credentials(world)
+        follow_advice(world)
+    user = world.rng.choice([user for user, is_current in world.users.items() if is_current])
+    sometimes_stop_a_member(world)
+    if world.layout.issues_certificates:
+        cluster.administer("credentials", "revoke", user)
+    else:
+        cluster.administer("ctl", "user", "delete", user, *cluster.admin_flags(), done="not found")
+    world.users[user] = False
+
+
+@step(lambda layout: layout.issues_certificates)
+def rotate_secret(world: World) -> None:
+    cluster = world.cluster
+    cluster.administer("secret", "rotate")
+    cluster.distribute()
+    for user in [user for user, is_current in world.users.items() if is_current]:
+        cluster.administer("credentials", "issue", user)
+        # The members wait until they have seen the new credentials in use.
+        cluster.administer("ctl", "get", f"{user}/", *cluster.connection_flags(cluster.serving(), cluster.home / user))
+    cluster.administer("credentials", "issue", "root", "--output-dir", "admin")
+    cluster.load_client_certificate()
+    world.write()
+    cluster.administer("secret", "retire")
+    cluster.distribute()
+
+
+@step(lambda layout: layout.has("own-ca"))
+def renew_certificates(world: World) -> None:
+    for node in world.cluster.listed:
+        world.cluster.renew_certificate(node)
+
+
+@step()
+def upgrade(world: World) -> None:
+    """A rolling restart, in which the members of the previous release get the current one."""
+    for node in world.cluster.listed:
+        node.binary = None
+        world.cluster.restart(node)
+        follow_advice(world)
+
+
+@step(has_peers)
+def replace_data(world: World) -> None:
+    target = world.minority()[0]
+    world.recover_successfully(world.any_member(), "--replace", target.name)
+
+
+@step()
+def restore_snapshot(world: World) -> None:
+    world.save_snapshot()
+    world.write()
+    sometimes_stop_a_member(world)
+    world.expect_recovery()
+    world.recover_successfully(world.any_member(), "--keep", world.snapshot)
+
+
+@step(has_backup)
+def point_in_time_recovery(world: World) -> None:
+    point = world.rng.choice(world.restore_points)
+    world.write()
+    unwanted = world.ledger.acknowledged.keys() - point.writes
+    sometimes_stop_a_member(world)
+    world.expect_recovery(point)
+    world.recover_successfully(world.any_member(), "--revision", str(point.revision))
+    follow_advice(world)
+    if unwanted & read(world, world.any_member()):
+        raise Failure("the recovery has kept writes: they were made after its restore point")
+
+
+@step()
+def interrupted_recovery(world: World) -> None:
+    cluster = world.cluster
+    world.save_snapshot()
+    node = world.any_member()
+    world.expect_recovery()
+    command = cluster.local_command(node, "recover", "--keep", world.snapshot, "--yes")
+    with subprocess.Popen(
+        command, env=cluster.variables(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as process:
+        assert process.stdout
+        # The plan ends with its losses, and its execution begins right after them.
+        world.is_loss_announced = any("What may be lost" in line for line in process.stdout)
+        cluster.pause(world.rng.uniform(0, 1))
+        process.kill()
+    cluster.transcript.append(f"on {node.name}: kill recover --keep {world.snapshot.name}")
+
+
+@step(lambda layout: has_backup(layout) and layout.is_server)
+def drill(world: World) -> None:
+    """Restores the backup on one other machine with production's settings, and leaves that copy running."""
+    if world.drill:
+        world.drill.kill()
+    copied = copy.copy(world.cluster)
+    world.drill = copied.add("a")
+    copied.listed = [world.drill]
+    copied.versions = []
+    copied.file = copied.home / "drill"
+    copied.file.write_text(world.cluster.file.read_text())
+    copied.distribute()
+    copied.start(world.drill)
+
+    rehearsal = World(copied)
+    rehearsal.expect_recovery(world.restore_points[-1])
+    rehearsal.recover_successfully(world.drill)
+    copied.start_stopped()
+    if not world.restore_points[-1].writes <= read(rehearsal, world.drill):
+        raise Failure("the current backup is incomplete: the drill lacks writes")
+    rehearsal.ledger.numbers = world.ledger.numbers
+    rehearsal.write()
+
+
+@step(has_standby)
+def switchover(world: World) -> None:
+    target = world.rng.choice([node for node in world.standbys() if not node.is_witness])
+    world.recover_successfully(world.any_member(), "--switchover", target.name)
