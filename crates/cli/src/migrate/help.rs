@@ -83,3 +83,7 @@ etcd. If the other cluster is unreachable, the command warns that it could not
 be checked, and continues.
 
 See `quorate migrate --help` for the whole procedure and the exit codes.";
+
+pub(super) const ETCD_SETTINGS: &str = "\
+Example:
+  quorate migrate etcd-settings quorate \"$(pidof etcd)\"";

@@ -42,7 +42,7 @@ enum Action {
     #[command(after_help = help::PROXY)]
     Proxy(Box<proxy::Options>),
     /// Print the settings of a running etcd. Used by quorate-migrate-host
-    #[command(hide = true)]
+    #[command(hide = true, after_help = help::ETCD_SETTINGS)]
     EtcdSettings(etcd_settings::Options),
     /// List everything that would prevent a cutover or rollback, without changing anything
     ///
