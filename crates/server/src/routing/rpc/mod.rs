@@ -285,8 +285,8 @@ mod tests {
         }
         assert_eq!(
             methods.by_path.len(),
-            count + 7,
-            "three for migrations, two of the health service and one of each version of reflection are added"
+            count + 8,
+            "four for migrations, two of the health service and one of each version of reflection are added"
         );
     }
 
