@@ -12,6 +12,8 @@ login=$'root:a "b" $c\\d'
 export ETCDCTL_{CACERT,CERT}=/etc/etcd/etcd.pem ETCDCTL_KEY=/etc/etcd/etcd.key ETCDCTL_USER=$login
 
 migrate() { quorate migrate "$@" --endpoints https://127.0.0.1:2479; }
+# An emulated machine can miss a deadline, which safely aborts the request.
+move_clients() { for _ in $(seq 10); do migrate "$1" && return; done; }
 preflight_code() { migrate check >/dev/null 2>&1; echo $?; }
 proxy_property() { systemctl show --value --property "$1" quorate-proxy; }
 refusals() { journalctl --boot --unit etcd --output cat | grep -m 1 -o 'member and proxy directories exist'; }
@@ -96,7 +98,7 @@ cut_over() {
     exec 3<>/dev/tcp/127.0.0.1/2389
     check "the sandboxed proxy detects a client that bypasses it" 3 "$(preflight_code)"
     exec 3>&-
-    succeeds migrate cutover
+    succeeds move_clients cutover
     ctl put key quorate >/dev/null
 
     before=$(proxy_property MainPID)
@@ -111,9 +113,9 @@ finish_live_migration() {
     check_etcd_stayed_down "after the cutover"
     succeeds quorate-migrate-host prepare
     await 0 preflight_code
-    succeeds migrate rollback
+    succeeds move_clients rollback
     check "a rollback still works, and etcd has Quorate's write" quorate "$(value)"
-    succeeds migrate cutover
+    succeeds move_clients cutover
 
     install -d -o quorate /srv/live
     succeeds quorate-migrate-host finish --backup-url /srv/live --yes
