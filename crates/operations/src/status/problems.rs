@@ -116,12 +116,17 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
     problems
 }
 
-/// True if a recovery would restore a backup, which the local member cannot do because it is a witness.
+/// True if a recovery may restore a backup or a file, which the local member cannot do because it is a witness.
 fn needs_another_machine(survey: &Survey, cause: Cause) -> bool {
     let own = survey.peers.get(&survey.local);
     let is_witness = own.is_some_and(|peer| peer.kind == MemberKind::Witness);
-    let is_refused = || matches!(plan(survey, &Intent::Repair), Err(PlanError::LocalWitness(_)));
-    is_witness && (cause == Cause::NoData || is_refused())
+    let may_restore = || {
+        matches!(
+            plan(survey, &Intent::Repair),
+            Err(PlanError::LocalWitness(_) | PlanError::RolledBack(_) | PlanError::Interrupted(_))
+        )
+    };
+    is_witness && (cause == Cause::NoData || may_restore())
 }
 
 fn service_problem(evidence: &Evidence) -> Option<Problem> {
