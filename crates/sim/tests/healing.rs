@@ -32,7 +32,7 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
     // Those from 94 on have found bugs of owners, of the lag, of expiry and of dates.
     for seed in [
         6, 55, 57, 208, 769, 94, 224, 711, 1286, 1386, 2523, 5523, 9161, 19365, 26468, 27698, 27079, 26606,
-        15664, 30993, 49969, 3571, 394, 931, 37,
+        15664, 30993, 49969, 3571, 394, 931, 37, 242,
     ] {
         marks.add(&run_in("backup", seed, 0).marks);
     }
