@@ -2,6 +2,7 @@
 
 import re
 import shlex
+import shutil
 from collections import Counter
 from functools import partial
 
@@ -45,8 +46,12 @@ def follow_advice(world: World) -> None:
             if stopped := [node.name for node in machines if not is_running(node)]:
                 raise Failure(f"status is wrongly healthy: {stopped} are not running")
             world.roles = {member["name"]: member["role"] for member in statuses[machines[0]]["members"]}
-            if sorted(world.roles) != sorted(node.name for node in machines):
-                raise Failure(f"status is wrongly healthy: it lists the members {world.roles}")
+            names = {node.name for node in machines}
+            if missing := names - world.roles.keys():
+                raise Failure(f"status is wrongly healthy: it does not list {sorted(missing)}")
+            # A follower lists a removed member until its next health report.
+            if removed := world.roles.keys() - names:
+                raise Unanswered(f"status still lists {sorted(removed)}")
             return True
 
         rounds.update(
@@ -78,10 +83,12 @@ def summary(status: Json) -> str:
 
 def advised_command(world: World, status: Json) -> tuple[str, ...] | None:
     """The flags of the first `recover` command in the status, without those that select the local member."""
+    advice = status["next_step"] or ""
+    if "the machine of another member" in advice:
+        return None
     commands = [choice["command"] for problem in status["problems"] for choice in problem["commands"]]
     # Only the text has the command for an outage that needs a snapshot file.
-    advice = status["next_step"] or ""
-    if status["state"] == "unavailable" and "the machine of another member" not in advice:
+    if status["state"] == "unavailable":
         commands += re.findall(r"`(\S+ recover[^`]*)`", advice)
     if not commands:
         return None
@@ -117,10 +124,17 @@ def check_credentials(world: World) -> None:
 def try_credentials(world: World, node: Node, user: str) -> str:
     cluster = world.cluster
     if world.layout.issues_certificates:
+        if not world.users[user]:
+            # The member must refuse the client, so the client must not be the first to give up after a rotation.
+            shutil.copy(cluster.admin / "ca.pem", cluster.home / user)
         flags = cluster.connection_flags([node], cluster.home / user)
     else:
         flags = [*cluster.connection_flags([node]), f"--user={user}:password"]
-    output = run_command(["etcdctl", *flags, "--command-timeout=3s", "get", f"{user}/"], cluster.variables(), code=None)
+    arguments = [*flags, "--command-timeout=3s", "get", f"{user}/"]
+    output = run_command(["etcdctl", *arguments], cluster.variables(), code=None)
+    if "TransientFailure" in output.text:
+        # etcdctl does not say why a TLS handshake has failed.
+        output = cluster.run("ctl", *arguments, code=None)
     if output.code == 0:
         return "accepted"
     if re.search("authentication failed|permission denied|certificate|revoked", output.text):
