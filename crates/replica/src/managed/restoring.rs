@@ -93,7 +93,7 @@ impl Shared {
     }
 }
 
-/// The last answer of the backup location and the time of its arrival, if a backup is configured.
+/// The last answer of the backup location and the time of its request, if a backup is configured.
 pub(super) struct BackupWatch(Option<watch::Receiver<(Backup, Instant)>>);
 
 impl BackupWatch {
@@ -101,8 +101,8 @@ impl BackupWatch {
         let Some(receiver) = &self.0 else {
             return Backup::Absent;
         };
-        let (backup, answered_at) = receiver.borrow().clone();
-        backup.after(answered_at.elapsed())
+        let (backup, asked_at) = receiver.borrow().clone();
+        backup.after(asked_at.elapsed())
     }
 }
 
@@ -116,16 +116,21 @@ pub(super) fn poll_backup(config: &Config, shared: &Arc<Shared>) -> Result<Backu
     let shared = Arc::clone(shared);
     let unanswered = Backup::Unknown("no response from the backup location yet".to_owned());
     let (sender, receiver) = watch::channel((unanswered, Instant::now()));
-    let poll = move || match shared.restore_backoff() {
-        Some(problem) => Backup::Unknown(problem),
-        None => lookup.look(&shared.list.get()),
+    let poll = move || {
+        // An answer can arrive long after the location was read, so its age counts from the request.
+        let asked_at = Instant::now();
+        let backup = match shared.restore_backoff() {
+            Some(problem) => Backup::Unknown(problem),
+            None => lookup.look(&shared.list.get()),
+        };
+        (backup, asked_at)
     };
 
     // The thread is detached, because a backup location that hangs must delay neither joining nor process exit.
     std::thread::Builder::new()
         .name("backup".to_owned())
         .spawn(move || {
-            while sender.send((poll(), Instant::now())).is_ok() {
+            while sender.send(poll()).is_ok() {
                 std::thread::sleep(CHECK_BACKUP_EVERY);
             }
         })
