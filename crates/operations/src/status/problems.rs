@@ -6,7 +6,7 @@ use crate::recover::next_commands;
 use quorate::MemberKind;
 use quorate::health::view::View;
 use quorate::health::{Cause, Effect, diagnose};
-use quorate::recovery::{Intent, PlanError, Survey, plan};
+use quorate::recovery::{Intent, PlanError, SourceId, Survey, plan};
 use serde::Serialize;
 
 #[derive(Debug, Default, Serialize)]
@@ -120,11 +120,14 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
 fn needs_another_machine(survey: &Survey, cause: Cause) -> bool {
     let own = survey.peers.get(&survey.local);
     let is_witness = own.is_some_and(|peer| peer.kind == MemberKind::Witness);
-    let may_restore = || {
-        matches!(
-            plan(survey, &Intent::Repair),
-            Err(PlanError::LocalWitness(_) | PlanError::RolledBack(_) | PlanError::Interrupted(_))
-        )
+    let may_restore = || match plan(survey, &Intent::Repair) {
+        Err(PlanError::LocalWitness(_) | PlanError::RolledBack(_) | PlanError::Interrupted(_)) => true,
+        Err(
+            PlanError::SplitBrain(sides)
+            | PlanError::DifferentClusters(sides)
+            | PlanError::Incomparable(sides),
+        ) => sides.iter().any(|side| !matches!(side.id, SourceId::Member(..))),
+        _ => false,
     };
     is_witness && (cause == Cause::NoData || may_restore())
 }
