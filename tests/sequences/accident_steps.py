@@ -101,11 +101,12 @@ def roll_back_all(world: World) -> None:
     for node in world.cluster.listed:
         copy_data(node)
     world.write()
+    backed_up = world.ledger.restore_point()
     world.wait_for_backup()
     stop_all(world)
     for node in world.cluster.listed:
         roll_back_data(node)
-    world.expect_recovery()
+    world.expect_recovery(backed_up)
 
 
 @step(has_standby)
@@ -142,13 +143,15 @@ def split_brain(world: World) -> None:
 def wrong_clock(world: World) -> None:
     (node,) = note(world, "shift the clock of", world.minority()[:1])
     clock = FakeClock(node.folder / "clock")
-    clock.set(world.rng.choice([-HOUR, HOUR]))
+    # The test's own CA does not backdate certificates, so a member with a slow clock could not connect.
+    clock.set(HOUR if world.layout.has("own-ca") else world.rng.choice([-HOUR, HOUR]))
     node.stop()
     wrapper = node.wrapper
     node.wrapper = [*wrapper, *clock.wrapper]
     world.cluster.start(node)
     node.wrapper = wrapper
-    world.write(others(world, [node]))
+    world.expect_problem(others(world, [node]), cause="clock_skew")
+    world.write()
     clock.set(0)
 
 

@@ -30,8 +30,10 @@ class Ledger:
         self.cluster = cluster
         self.lock = threading.Lock()
         self.numbers = itertools.count()
-        # The ID of the cluster that has acknowledged each write. The library's client does not learn it.
+        # The ID of the cluster that has acknowledged each write.
         self.acknowledged: dict[int, str] = {}
+        # The library's client does not learn that ID, so the number of recoveries stands for it.
+        self.rebuilds = 0
         self.revision = 0
         # While this is true, the operator has knowingly caused a split brain.
         self.is_split = False
@@ -44,7 +46,7 @@ class Ledger:
             self.add(node, 0)
             number = next(self.numbers)
             self.add(node, 1 << number)
-            self.acknowledged[number] = ""
+            self.acknowledged[number] = str(self.rebuilds)
             return True
 
         number, earlier = next(self.numbers), self.revision
@@ -60,6 +62,10 @@ class Ledger:
                     f"revision went back: {node.name} acknowledged {revision} after {earlier}"
                 )
         return True
+
+    def restore_point(self) -> RestorePoint:
+        with self.lock:
+            return RestorePoint(self.revision, frozenset(self.acknowledged))
 
     def read(self, node: Node) -> set[int]:
         if not self.cluster.layout.is_server:

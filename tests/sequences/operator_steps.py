@@ -178,14 +178,21 @@ def interrupted_recovery(world: World) -> None:
     node = world.any_member()
     world.expect_recovery()
     command = cluster.local_command(node, "recover", "--keep", world.snapshot, "--yes")
-    with subprocess.Popen(
-        command, env=cluster.variables(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-    ) as process:
-        assert process.stdout
-        # The plan ends with its losses, and its execution begins right after them.
-        world.is_loss_announced = any("What may be lost" in line for line in process.stdout)
-        cluster.pause(world.rng.uniform(0, 1))
-        process.kill()
+
+    def interrupt() -> bool:
+        with subprocess.Popen(
+            command, env=cluster.variables(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        ) as process:
+            assert process.stdout
+            # The plan ends with its losses, and its execution begins right after them.
+            if not any("What may be lost" in line for line in process.stdout):
+                return False
+            world.is_loss_announced = "- Nothing" not in next(process.stdout)
+            cluster.pause(world.rng.uniform(0, 1))
+            process.kill()
+        return True
+
+    cluster.wait(f"`recover` on {node.name} to print a plan", interrupt, every=5)
     cluster.transcript.append(f"on {node.name}: kill recover --keep {world.snapshot.name}")
 
 

@@ -1,5 +1,6 @@
 """The properties that hold after every step."""
 
+import itertools
 import re
 import shlex
 import shutil
@@ -99,12 +100,12 @@ def advised_command(world: World, status: Json) -> tuple[str, ...] | None:
 def check_writes(world: World) -> None:
     """Every member that stores data serves clients, and has the acknowledged writes."""
     ledger = world.ledger
+    if world.fallback and world.is_loss_announced:
+        # An announced loss affects all members alike, so only one of them decides what is excused.
+        ledger.excuse(read(world, world.any_member()), world.fallback, world.earlier_clusters)
+        world.restore_points.clear()
     for node in world.cluster.serving():
-        stored = read(world, node)
-        if world.fallback and world.is_loss_announced:
-            ledger.excuse(stored, world.fallback, world.earlier_clusters)
-            world.restore_points.clear()
-        ledger.verify(node, stored)
+        ledger.verify(node, read(world, node))
 
 
 def read(world: World, node: Node) -> set[int]:
@@ -112,8 +113,7 @@ def read(world: World, node: Node) -> set[int]:
 
 
 def check_credentials(world: World) -> None:
-    for user, is_current in world.users.items():
-        node = world.any_member()
+    for (user, is_current), node in itertools.product(world.users.items(), world.cluster.serving()):
         verdict = world.cluster.wait(f"an answer for {user}", partial(try_credentials, world, node, user), every=1)
         if is_current and verdict != "accepted":
             raise Failure(f"current credentials are refused: {user} at {node.name}")
@@ -181,4 +181,9 @@ def restored_revision(world: World) -> int:
     file.unlink(missing_ok=True)
     if cluster.run("backup", "restore", cluster.backup, "--key-file", cluster.key_file, "--file", file, code=None).code:
         return 0
-    return int(cluster.run("snapshot", "status", file, "-w", "json").json["revision"])
+    revision = int(cluster.run("snapshot", "status", file, "-w", "json").json["revision"])
+    # A snapshot file stores its keys as they are. The step `drill` reads a restored backup with a client.
+    stored = {int(number) for number in re.findall(rb"write/(\d+)", file.read_bytes())}
+    if revision >= world.ledger.revision and (lost := world.ledger.acknowledged.keys() - stored):
+        raise Failure(f"the current backup is incomplete: it lacks write {min(lost)}")
+    return revision

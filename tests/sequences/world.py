@@ -72,12 +72,17 @@ class World:
             raise Unanswered(f"status fails on {node.name}: {output.text}")
         return output.json
 
-    def expect_problem(self, among: list[Node] | None = None) -> None:
+    def expect_problem(self, among: list[Node] | None = None, cause: str | None = None) -> None:
         """Waits until `status` has noticed a fault that the step has injected."""
         node = self.rng.choice(among or self.cluster.listed)
-        self.cluster.wait(
-            f"status on {node.name} to report the fault", lambda: self.status(node)["state"] != "healthy", every=1
-        )
+
+        def is_reported() -> bool:
+            status = self.status(node)
+            if cause:
+                return any(problem["cause"] == cause for problem in status["problems"])
+            return bool(status["state"] != "healthy")
+
+        self.cluster.wait(f"status on {node.name} to report the fault", is_reported, every=1)
 
     def recover(self, node: Node, *flags: str | Path) -> Json:
         """Runs the command, confirms its plan, and checks that the step has made that plan necessary."""
@@ -86,8 +91,10 @@ class World:
         self.cluster.transcript.append(f"on {node.name}: recover {shlex.join(map(str, flags))} -> {report['result']}")
         print(f"{self.cluster.transcript[-1]}\n{output.stderr}")
         plan = report.get("plan") or {}
-        if output.code == 0 and plan.get("action") == "rebuild" and not self.fallback:
-            raise Failure(f"a second cluster was created: recover on {node.name} replaced a cluster that was intact")
+        if output.code == 0 and plan.get("action") == "rebuild":
+            if not self.fallback:
+                raise Failure(f"a second cluster was created: recover on {node.name} replaced an intact cluster")
+            self.ledger.rebuilds += 1
         self.is_loss_announced |= bool(plan.get("losses"))
         return report
 
@@ -106,6 +113,7 @@ class World:
         """Waits until the backup has the writes that were acknowledged so far."""
         members = self.cluster.wait("a status", lambda: self.status(self.any_member()))["members"]
         revision = max((member["data"] or {}).get("revision") or 0 for member in members)
+        revision = max(revision, self.ledger.revision)
         self.cluster.wait("the backup", lambda: self.backed_up_revision() >= revision, every=0.5)
 
     def backed_up_revision(self) -> int:
