@@ -114,6 +114,24 @@ fn operator_does_not_name_a_witness_as_the_survivor() {
     run_in("backup", 103_330, 0);
 }
 
+/// The only full voter that was left had an empty log, and did not know the learners that had the data.
+#[test]
+fn operator_recovers_if_no_voter_can_fetch_the_log() {
+    run(102_000_100, 0);
+}
+
+/// A recovered member waited for another recovered cluster, whose disks were then lost.
+#[test]
+fn restart_releases_a_member_whose_sibling_is_lost() {
+    run_in("recovery", 102_002_958, 0);
+}
+
+/// While a member was isolated, another host ran on a copy of its directory, and was elected.
+#[test]
+fn original_is_outdated_once_its_copy_has_taken_part() {
+    run_in("backup", 102_000_258, 0);
+}
+
 /// The new leader had met none of the members that the last log chunk listed.
 #[test]
 fn backup_continues_after_all_members_were_replaced_during_an_outage() {

@@ -92,6 +92,18 @@ impl ManagedChecker {
             let kept = view.map_or(Index::ZERO, |view| history.committed_in(view));
             history.rollbacks.note_old_copy(kept);
             self.has_forgotten = true;
+
+            // The copy now continues the member's history, so an original on another host has become outdated.
+            // That does not apply to a copy at an unlisted address, which must never displace the original.
+            let node = data.node;
+            if hosts.host(host).is_copy {
+                return;
+            }
+            for other in Vec::from_iter(hosts.hosts()) {
+                if let Some(original) = hosts.data_mut(other).filter(|it| it.node == node) {
+                    original.was_stale = true;
+                }
+            }
         }
     }
 

@@ -14,7 +14,7 @@ use quorate_node::managed::{Assignment, Blocker, Lifecycle, Next, Wanted};
 use quorate_node::recovery::Participant;
 use quorate_node::startup::{Start, StartPlan};
 use quorate_node::storage::{Allowance, identity};
-use quorate_raft::{Configuration, MemberKind, NodeId, Status};
+use quorate_raft::{Configuration, EntryId, MemberKind, NodeId, Status};
 use quorate_wal::MemDisk;
 
 use self::connections::Peers;
@@ -235,14 +235,16 @@ impl Hosts {
             present.filter(|data| data.cluster == cluster_id && data.condition == Condition::Sound),
         );
         let full = || sound.iter().filter(|data| data.kind == MemberKind::Full);
-        // A candidate can fetch the log of any full member, and then needs the votes of those that have no more.
+        // A candidate can fetch the log of a full member that it knows, and then needs the votes of those that have
+        // no more.
         full().any(|best| {
             let agrees = |node| {
                 sound
                     .iter()
                     .any(|data| data.node == node && data.last <= best.last)
             };
-            best.members.has_quorum(agrees) && full().any(|data| best.members.is_voter(data.node))
+            let mut candidates = full().filter(|data| best.members.is_voter(data.node));
+            best.members.has_quorum(agrees) && candidates.any(|data| can_reach_log(data, best.last, &sound))
         })
     }
 
@@ -347,6 +349,19 @@ impl Host {
     pub(in crate::world::managed) fn is_listed(&self) -> bool {
         self.list.named(letter(self.name)).is_some()
     }
+}
+
+/// True if a candidate has a log that ends at `goal` or later, or can get one. Each log may name further members.
+fn can_reach_log(candidate: &Data, goal: EntryId, sound: &[&Data]) -> bool {
+    let is_fetchable = |other: &Data| {
+        other.kind == MemberKind::Full
+            && other.last > candidate.last
+            && candidate.members.is_member(other.node)
+    };
+    candidate.last >= goal
+        || sound
+            .iter()
+            .any(|other| is_fetchable(other) && can_reach_log(other, goal, sound))
 }
 
 /// An id that is short enough to read, and long enough to be unique.

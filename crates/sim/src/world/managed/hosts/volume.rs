@@ -34,7 +34,8 @@ pub(in crate::world::managed) struct Data {
     pub(in crate::world::managed) last: EntryId,
     pub(in crate::world::managed) members: Arc<Configuration>,
     pub(in crate::world::managed) condition: Condition,
-    /// True if a node has run on it while it was [`Condition::Stale`]. A peer may still detect that later.
+    /// True if a node has run on it, or on its copy, while that was [`Condition::Stale`]. A peer may still detect that
+    /// later.
     pub(in crate::world::managed) was_stale: bool,
     /// Its folder, which is empty for the directory itself. `None` unless it is on the disk.
     pub(in crate::world::managed) path: Option<String>,

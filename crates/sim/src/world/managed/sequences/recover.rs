@@ -144,12 +144,11 @@ impl World {
         };
 
         let is_settled = session.since > self.env.faults_end() && session.has_reached_all();
-        let mut copies = self
-            .hosts
-            .hosts()
-            .flat_map(|host| self.hosts.host(host).volume.all());
-        let has_data = !session.backup.is_empty()
-            || copies.any(|data| data.kind == MemberKind::Full && data.last.index > Index::ZERO);
+        let has_entries = |host: usize| {
+            let mut copies = self.hosts.host(host).volume.all();
+            copies.any(|data| data.kind == MemberKind::Full && data.last.index > Index::ZERO)
+        };
+        let has_data = !session.backup.is_empty() || self.hosts.hosts().any(has_entries);
         if is_settled && *error == PlanError::NoSource && session.intent == Intent::Repair {
             ServiceRule::RecoveriesConverge.require(!has_data, || {
                 "the planner found no source, but one exists".to_owned()
@@ -158,7 +157,28 @@ impl World {
         if is_settled && !has_data {
             self.convergence.end(&mut self.env, HealingMark::NothingLeft);
         }
+        if is_settled && *error == PlanError::QuorumIntact {
+            self.restart_if_sibling_is_lost();
+        }
         Ok(())
+    }
+
+    /// Follows the health advice of a recovered member that waits for another recovered cluster.
+    fn restart_if_sibling_is_lost(&mut self) {
+        for host in Vec::from_iter(self.hosts.hosts()) {
+            let is_waiting = self.cluster.node(host).is_some_and(|node| {
+                let relatives = &node.admission.relatives;
+                relatives.is_checking_siblings() && relatives.finding(node.driver.status().id).is_some()
+            });
+            let own = self.cluster.cluster_of(host);
+            let is_sibling_lost = self
+                .hosts
+                .hosts()
+                .all(|other| self.cluster.node(other).is_none() || self.cluster.cluster_of(other) == own);
+            if is_waiting && is_sibling_lost {
+                self.restart(machine(host), Death::Stopped, Duration::ZERO);
+            }
+        }
     }
 
     fn coordinate(&mut self, session: &mut Session, mut coordinator: Coordinator) -> Checked<Flow> {
