@@ -110,9 +110,10 @@ impl Head {
     fn is_derived_from(&self, chunk: &LogChunk) -> bool {
         // Other entries under the same name belong to another history, which this leader must not extend or expire.
         let has_same_entries = chunk.last() == self.last && chunk.recent == self.recent;
-        // Two new or idle clusters can have identical entries. Times are stored with millisecond precision.
+        // Two new or idle clusters can have identical entries, and a clone also has the same cluster ID. Times are
+        // stored with millisecond precision.
         let has_same_time = millis_of(chunk.as_of) == millis_of(self.as_of);
-        has_same_entries && has_same_time
+        chunk.writer.cluster == self.cluster && has_same_entries && has_same_time
     }
 }
 
