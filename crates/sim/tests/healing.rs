@@ -132,6 +132,25 @@ fn original_is_outdated_once_its_copy_has_taken_part() {
     run_in("backup", 102_000_258, 0);
 }
 
+/// An incorrect `recover` line made an unlisted witness give up its ID, and its cluster had no quorum without it.
+#[test]
+fn operator_does_not_count_on_a_member_that_has_left() {
+    run(103_000_078, 0);
+}
+
+/// Two new clusters wrote their first chunks in the same millisecond, and their locations were then swapped.
+#[test]
+fn head_of_another_cluster_is_not_mistaken_for_the_own() {
+    run_in("backup", 103_000_078, 0);
+}
+
+/// A member ran on an old copy beneath its mount point, and then on its own volume again.
+#[test]
+fn unmounted_original_is_outdated_once_its_copy_has_taken_part() {
+    run(103_004_392, 0);
+    run(103_004_935, 0);
+}
+
 /// The new leader had met none of the members that the last log chunk listed.
 #[test]
 fn backup_continues_after_all_members_were_replaced_during_an_outage() {

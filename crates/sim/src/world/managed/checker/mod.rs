@@ -93,16 +93,10 @@ impl ManagedChecker {
             history.rollbacks.note_old_copy(kept);
             self.has_forgotten = true;
 
-            // The copy now continues the member's history, so an original on another host has become outdated.
-            // That does not apply to a copy at an unlisted address, which must never displace the original.
             let node = data.node;
-            if hosts.host(host).is_copy {
-                return;
-            }
-            for other in Vec::from_iter(hosts.hosts()) {
-                if let Some(original) = hosts.data_mut(other).filter(|it| it.node == node) {
-                    original.was_stale = true;
-                }
+            // A copy at an unlisted address must never displace the original.
+            if !hosts.host(host).is_copy {
+                hosts.outdate_originals(node);
             }
         }
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::managed::{Assignment, Blocker, Lifecycle, Next, Wanted};
+use quorate_node::managed::{Assignment, Blocker, Lifecycle, Next, Wait, Wanted};
 use quorate_node::recovery::Participant;
 use quorate_node::startup::{Start, StartPlan};
 use quorate_node::storage::{Allowance, identity};
@@ -225,9 +225,12 @@ impl Hosts {
         cluster_id: ClusterId,
         is_chosen: impl Fn(usize) -> bool,
     ) -> bool {
-        // After the faults, nothing starts a removed node that has stopped, so nobody can fetch its log.
+        // After the faults, nothing starts a removed node that has stopped, so nobody can fetch its log. The
+        // same applies to an unlisted process that has given up its ID.
         let is_gone = |host: usize, data: &Data| {
-            env.are_faults_over() && cluster.node(host).is_none() && !data.members.is_member(data.node)
+            let has_left =
+                !data.members.is_member(data.node) || matches!(self.wait_of(host), Some(Wait::NotListed(_)));
+            env.are_faults_over() && cluster.node(host).is_none() && has_left
         };
         let chosen = self.hosts().filter(|host| is_chosen(*host));
         let present = chosen.filter_map(|host| self.data(host).filter(|data| !is_gone(host, data)));

@@ -119,6 +119,22 @@ impl Hosts {
         (disk, volume)
     }
 
+    /// Notes that a copy continues the history of `node`, so that its other directories have become outdated.
+    pub(in crate::world::managed) fn outdate_originals(&mut self, node: NodeId) {
+        for host in Vec::from_iter(self.hosts()) {
+            let own = self.host_mut(host);
+            if let Some(original) = own.volume.data_mut().filter(|data| data.node == node) {
+                original.was_stale = true;
+            }
+            let hidden = own.unmounted.iter_mut().chain([&mut own.beneath]);
+            for original in hidden.filter_map(|(_, volume)| volume.data_mut()) {
+                if original.node == node && original.condition == Condition::Sound {
+                    original.condition = Condition::Stale;
+                }
+            }
+        }
+    }
+
     /// True if `data` is of an id that did not vote when the host joined, and both an older and a newer directory of
     /// the same cluster remain in `set-aside`.
     pub(in crate::world::managed) fn is_superseded(&self, host: usize, data: &Data) -> bool {
