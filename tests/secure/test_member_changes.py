@@ -42,6 +42,27 @@ def test_member_with_empty_data_directory_rejoins(secure: SecureCluster) -> None
     secure.verify()
 
 
+def test_leader_that_joined_from_a_recent_snapshot_continues_the_backup(secure: SecureCluster) -> None:
+    a, b, _ = secure.bootstrap(backup=True)
+    revision = secure.write(a)
+    secure.wait_for_backup(revision)
+    (cluster_id,) = secure.writer.revisions
+    secure.writer.kept_until[cluster_id] = revision
+    # After a recovery, the log has no beginning, so a new member gets the snapshot of the first full backup.
+    secure.retry("recover", "--data-dir", a.data, "--revision", str(revision), "--yes")
+    ids = secure.settle()
+    secure.wait_for_backup(secure.write(a))
+    b.destroy()
+    secure.start(b)
+    secure.settle(gone=[ids[b.name]])
+    secure.wait_for_backup(secure.write(b))
+    secure.wait("the report on the backup", lambda: "quorate_backup_lag_seconds 0.0\n" in b.probe("/metrics")[1])
+
+    secure.transfer_leadership(b)
+    secure.wait_for_backup(secure.write(b))
+    assert len(list(secure.backup_directory.glob("lineage-*"))) == 2
+
+
 @pytest.mark.parametrize("names", [pytest.param("a", marks=pytest.mark.quick), "abc"])
 def test_empty_data_directories_do_not_bootstrap_an_empty_cluster(secure: SecureCluster, names: str) -> None:
     """The machines restart before their volumes are mounted."""

@@ -190,7 +190,9 @@ impl Archiver {
             verdict.backup_lag = None;
         }
 
-        self.hold.keep_after(tracker.needs_after());
+        let needs_after = tracker.needs_after();
+        tracker.log_prefix.observe(verdict, status, needs_after);
+        self.hold.keep_after(needs_after);
     }
 
     /// This member's health warnings about the backup, as of the last tick.

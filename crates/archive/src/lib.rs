@@ -36,7 +36,7 @@
 //! | Topic | Modules |
 //! |---|---|
 //! | Running the backup on a member | `archiver`, `loops`, `policy` |
-//! | Uploading the log | `shipper`, `head`, `timeline` |
+//! | Uploading the log | `shipper`, `head`, `timeline`, `recent`, `log_prefix` |
 //! | Taking over from another cluster | `shipper::succession`, `placement`, `takeover` |
 //! | Uploading full backups | `base_manager`, `read_back` |
 //! | Deleting old history | `agreement` (whether), `retention` (what), `expiry` (in which order) |
@@ -66,6 +66,7 @@ mod head;
 mod history;
 mod key_line;
 mod keys;
+mod log_prefix;
 mod loops;
 mod names;
 mod objects;
@@ -73,6 +74,7 @@ mod placement;
 mod policy;
 mod provenance;
 mod read_back;
+mod recent;
 mod replay;
 mod retention;
 mod shipper;

@@ -30,6 +30,7 @@ use super::{SHIP_EVERY, Schedule};
 use crate::archive::Archive;
 use crate::archiver::{Archiver, Setup};
 use crate::error::ArchiveError;
+use crate::log_prefix;
 use crate::objects::Writer;
 use crate::placement::Placement;
 use crate::shipper::{Shipment, Shipper, Source, Succession};
@@ -65,6 +66,8 @@ impl ShipLoop {
 
     /// Finds the end of the uploaded log or appends one chunk, if due. Returns the delay before the next step.
     pub fn step(&mut self, member: &Archiver, status: &Status) -> Duration {
+        answer_peers(member);
+
         // A witness stores neither commands nor state, so it has nothing to upload even while it leads.
         let stores_data = status.configuration.kind(status.id) != MemberKind::Witness;
         let may_ship = status.role == RoleKind::Leader && stores_data;
@@ -118,6 +121,7 @@ impl ShipLoop {
             running: running_members(&tracker, status),
         };
         let shared_directory = tracker.shared_directory;
+        let prefix = tracker.log_prefix.known;
         let had_backup = tracker.timeline.had_backup();
         self.shipper.note_diverged(tracker.diverged);
         drop(tracker);
@@ -134,6 +138,7 @@ impl ShipLoop {
             voters: &voters(status, &succession.running),
             succession: &succession,
             log: &member.log,
+            prefix,
             // Beyond the durable index, this member's disk may still hold entries other than the committed ones.
             stored: status.commit_index.min(status.durable_index),
             points: &points,
@@ -200,6 +205,14 @@ impl ShipLoop {
         }
         member.tracker.lock().access_error = error;
     }
+}
+
+/// Reads the checksums that another member asks for. The health checks, which receive the question, must not read.
+fn answer_peers(member: &Archiver) {
+    let questions = member.tracker.lock().log_prefix.questions.clone();
+    // If this member cannot read its log, another one may answer.
+    let answer = log_prefix::answer(&member.log, &questions).unwrap_or(None);
+    member.tracker.lock().log_prefix.answer = answer;
 }
 
 /// Detects a missing or unshared backup volume, which would otherwise go unnoticed until this follower becomes leader.

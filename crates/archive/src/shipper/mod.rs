@@ -27,10 +27,10 @@ mod succession;
 
 use std::time::{Duration, SystemTime};
 
-use quorate_node::storage::{LogReader, StorageError};
+use quorate_node::health::EntryChecksums;
+use quorate_node::storage::LogReader;
 use quorate_raft::entry::weight_of;
 use quorate_raft::{Entry, Index};
-use quorate_wal::ReadError;
 
 use self::ownership::{Claim, Ownership};
 pub(crate) use self::succession::Succession;
@@ -39,9 +39,10 @@ use crate::bucket::Creation;
 use crate::error::ArchiveError;
 use crate::head::Head;
 use crate::names::Lineage;
-use crate::objects::{COMPARED_ENTRIES, LogChunk, Point, Recent, Writer};
+use crate::objects::{COMPARED_ENTRIES, LogChunk, Point, Writer};
 use crate::placement::Placement;
 use crate::policy::{MAX_HEARTBEAT_INTERVAL, Policy};
+use crate::recent::{read, read_recent};
 
 /// The writer of a lineage's log.
 #[derive(Debug)]
@@ -64,6 +65,8 @@ pub(crate) struct Source<'a> {
     /// The evidence for a takeover. It is used only by a step that starts without a head.
     pub(crate) succession: &'a Succession,
     pub(crate) log: &'a LogReader,
+    /// The checksums of the entries just before `log`, if another member has supplied them.
+    pub(crate) prefix: Option<EntryChecksums>,
     /// The highest index that is both committed and durable in `log`.
     pub(crate) stored: Index,
     /// The restore points that are not yet known to be restorable, oldest first, followed by the current state.
@@ -263,7 +266,7 @@ impl Shipper {
             start: goal,
             points: Vec::new(),
             bytes_before: 0,
-            recent: read_recent(source.log, goal.index)?,
+            recent: read_recent(source.log, goal.index, source.prefix)?,
             as_of: goal.time,
             lease: Some(self.policy.lease()),
             closed_for: None,
@@ -404,29 +407,6 @@ fn next_lineage(lineages: &[Lineage], tips: &[Tip], bases: &[Base]) -> Lineage {
         // Another writer may be about to create chunk 0 in this empty directory. Competing for the same name lets
         // only one succeed, whereas the next number would leave two open lineages.
         newest
-    }
-}
-
-/// Returns the checksums of the entries that end at `last`, as far back as the log has them.
-fn read_recent(log: &LogReader, last: Index) -> Result<Recent, ArchiveError> {
-    let mut sums = Vec::new();
-    for index in (1..=last.0).rev().take(COMPARED_ENTRIES).map(Index) {
-        let Some(entries) = read(log, index, index, 0)? else {
-            break;
-        };
-        sums.extend(entries.iter().map(Recent::checksum));
-    }
-    Ok(Recent::of(sums))
-}
-
-/// Reads at least one entry, starting at `from`. Returns `None` if the log does not have that entry.
-fn read(log: &LogReader, from: Index, to: Index, bytes: u64) -> Result<Option<Vec<Entry>>, ArchiveError> {
-    match log.entries(from, to, bytes) {
-        Ok(entries) => Ok(Some(entries)),
-        // Retrying cannot bring back a compacted entry, so an error here would stop the backup permanently.
-        Err(StorageError::Read(ReadError::Compacted { .. } | ReadError::NotFound { .. })) => Ok(None),
-        // A disk fault must not be mistaken for compaction, which abandons the lineage.
-        Err(error) => Err(ArchiveError::local(error)),
     }
 }
 

@@ -23,8 +23,8 @@
 //!
 //! Invariants:
 //!
-//! - A lineage is continued only if its last entries are in the local log. Otherwise a restore could replay a mixture
-//!   of two histories.
+//! - A lineage is continued only if its last entries are in the local log or in its [prefix](crate::log_prefix).
+//!   Otherwise a restore could replay a mixture of two histories.
 //! - A lineage that does not match the local log is closed only after a full lease without a new chunk, or if its
 //!   writer is fenced. Otherwise a cluster restored for a test would take over the production cluster's backup.
 //! - No decision deletes anything. A writer that was merely unreachable finds its lineage closed and starts another.
@@ -33,12 +33,13 @@
 
 use std::time::Duration;
 
+use super::Source;
 use super::succession::Original;
-use super::{Source, read_recent};
 use crate::archive::{Base, NumberedChunk, Tip, TipIdentity};
 use crate::error::ArchiveError;
 use crate::names::Lineage;
 use crate::objects::LogChunk;
+use crate::recent::read_recent;
 
 /// The evidence collected by earlier attempts. It is kept only in memory.
 #[derive(Debug)]
@@ -165,7 +166,7 @@ impl Ownership {
 
         // Both lists start at the chunk's last index and go backward. All archived checksums must match, because a
         // few equal entries, such as one no-op, can occur in different histories.
-        let recent = read_recent(source.log, chunk.last())?;
+        let recent = read_recent(source.log, chunk.last(), source.prefix)?;
         let local = recent.sums();
         let archived = chunk.recent.sums();
         // A chunk has no checksums if its writer had compacted those entries. The empty list would match every log.

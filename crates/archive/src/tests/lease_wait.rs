@@ -196,6 +196,7 @@ impl RestoredLeader {
             voters: &Placement::default(),
             succession: &self.succession,
             log: &self.storage.reader(),
+            prefix: None,
             stored: last.start.index,
             points: &[last.start],
             had_backup: false,

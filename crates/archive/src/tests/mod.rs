@@ -4,6 +4,7 @@ mod catalog;
 pub(crate) mod fixture;
 mod golden;
 mod lease_wait;
+mod short_log;
 mod takeover;
 
 use std::time::Duration;

@@ -31,6 +31,7 @@ use crate::agreement::{Agreement, BackupSettings};
 use crate::check::Check;
 use crate::error::ArchiveError;
 use crate::head::Head;
+use crate::log_prefix::LogPrefix;
 use crate::names::Lineage;
 use crate::shipper::Shipper;
 use crate::timeline::Timeline;
@@ -52,6 +53,7 @@ pub(crate) struct Tracker {
     /// The data directory ID that every leader lists in its log chunks, even after that member has left. It always
     /// originates from a head, so it cannot make this cluster related to another one.
     pub(crate) shared_directory: Option<Incarnation>,
+    pub(crate) log_prefix: LogPrefix,
     /// Why this member, as a follower, cannot access the backup directory.
     pub(crate) access_error: Option<ArchiveError>,
     /// The problem reported at the last tick.
@@ -112,6 +114,7 @@ impl Tracker {
             diverged: None,
             seats: BTreeMap::new(),
             shared_directory: None,
+            log_prefix: LogPrefix::default(),
             access_error: None,
             problem: None,
             agreement: Agreement::new(Self::url_checksum(&url), settings),
@@ -247,6 +250,8 @@ impl Tracker {
             first_seen_end: self.first_seen_end(),
             seat,
             diverged_lineage: self.diverged.map(|lineage| lineage.0),
+            wanted_checksums: self.log_prefix.wanted,
+            checksums: self.log_prefix.answer,
         }
     }
 

@@ -29,6 +29,7 @@
 
 mod disk_space;
 mod disk_waits;
+mod entry_checksums;
 mod finding;
 mod journal;
 mod lag;
@@ -51,6 +52,7 @@ use std::time::Duration;
 
 pub use disk_space::{DiskSpace, Size, SpaceGauge, SpaceNeeds};
 pub use disk_waits::{DiskFigures, DiskWaits, Operation, Started};
+pub use entry_checksums::EntryChecksums;
 pub use finding::{Cause, Effect, Finding, Span};
 pub use journal::{Change, Journal};
 pub use monitor::{Connection, Monitor, Sample};

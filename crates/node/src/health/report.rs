@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_raft::{Index, NodeId};
+use quorate_raft::{EntryId, Index, NodeId};
 
 use super::disk_space::DiskSpace;
+use super::entry_checksums::{EntryChecksums, WireChecksums};
 use super::finding::{Cause, Effect, Finding};
 use crate::clock::micros;
 use crate::codec::frame::ClusterId;
@@ -88,6 +89,10 @@ pub struct BackupReport {
     pub seat: Option<u64>,
     /// A lineage with committed entries that differ from this cluster's.
     pub diverged_lineage: Option<u64>,
+    /// The entry before the member's log, if the member asks for the checksums that end there.
+    pub wanted_checksums: Option<EntryId>,
+    /// The checksums that another member has asked for.
+    pub checksums: Option<EntryChecksums>,
 }
 
 /// What a member hears of another.
@@ -143,6 +148,8 @@ impl Report {
                 .map_or(Vec::new(), |end| vec![end.0, end.1]),
             backup_seat: self.backup.seat,
             backup_diverged_lineage: self.backup.diverged_lineage,
+            backup_wanted_checksums: self.backup.wanted_checksums.map(WireChecksums::question),
+            backup_checksums: self.backup.checksums.map(Into::into),
             backup_shared_directory: self.backup.shared_directory.map(|id| id.0.to_le_bytes().to_vec()),
             predecessor: self.backup.predecessor.map_or(Vec::new(), |it| {
                 let end = it.end.into_iter().flat_map(<[u64; 2]>::from);
@@ -219,6 +226,8 @@ impl Report {
                 first_seen_end: wire.backup_first_seen_end.first_chunk().map(|&[a, b]| (a, b)),
                 seat: wire.backup_seat,
                 diverged_lineage: wire.backup_diverged_lineage,
+                wanted_checksums: wire.backup_wanted_checksums.as_ref().map(WireChecksums::last),
+                checksums: wire.backup_checksums.map(Into::into),
                 predecessor: wire.predecessor.split_first().map(|(cluster, end)| Predecessor {
                     cluster: ClusterId(*cluster),
                     end: end.first_chunk().map(|[lineage, last]| (*lineage, *last)),
@@ -303,6 +312,10 @@ struct WireReport {
     backup_diverged_lineage: Option<u64>,
     #[prost(bool, tag = "43")]
     can_cancel: bool,
+    #[prost(message, optional, tag = "44")]
+    backup_wanted_checksums: Option<WireChecksums>,
+    #[prost(message, optional, tag = "45")]
+    backup_checksums: Option<WireChecksums>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -87,6 +87,22 @@ fn backup_writer_is_written_as_in_the_golden_file() {
 }
 
 #[test]
+fn entry_checksums_are_written_as_in_the_golden_file() {
+    let id = |index| quorate_raft::EntryId::new(Index(index), quorate_raft::Term(2));
+    let report = Report {
+        backup: BackupReport {
+            wanted_checksums: Some(id(3)),
+            checksums: Some(crate::health::EntryChecksums::new(id(4), &[5, 6])),
+            ..BackupReport::default()
+        },
+        ..Report::default()
+    };
+    let bytes = report.encode();
+    check_golden("health-report-entry-checksums-v1.txt", [&bytes]);
+    assert_eq!(Report::decode(&bytes), Ok(report));
+}
+
+#[test]
 fn a_report_stays_within_its_bound_and_has_no_control_characters() {
     let finding = Finding::new(NodeId(1), Cause::Other, Effect::Warning, "\u{1b}\n€".repeat(1000));
     let many = || (0..1000).map(|id| NodeId(u64::MAX - id));

@@ -1,0 +1,49 @@
+//! Reads entries, and the checksums of the most recent ones, from a local log that may be compacted at any time.
+
+use quorate_node::health::EntryChecksums;
+use quorate_node::storage::{LogReader, StorageError};
+use quorate_raft::{Entry, Index};
+use quorate_wal::ReadError;
+
+use crate::error::ArchiveError;
+use crate::objects::{COMPARED_ENTRIES, Recent};
+
+/// Returns the checksums of the entries that end at `last`, as far back as the log and its `prefix` have them.
+pub(crate) fn read_recent(
+    log: &LogReader,
+    last: Index,
+    prefix: Option<EntryChecksums>,
+) -> Result<Recent, ArchiveError> {
+    let mut sums = Vec::new();
+    for index in (1..=last.0).rev().take(COMPARED_ENTRIES).map(Index) {
+        if let Some(entries) = read(log, index, index, 0)? {
+            sums.extend(entries.iter().map(Recent::checksum));
+            continue;
+        }
+        // If the log has been compacted beyond the prefix, a match would let a leader choose a lineage for which it
+        // lacks the next entry.
+        if let Some(prefix) = prefix.filter(|prefix| prefix.last.index == index)
+            && read(log, index.next(), index.next(), 0)?.is_some()
+        {
+            sums.extend(prefix.newest_first());
+        }
+        break;
+    }
+    Ok(Recent::of(sums))
+}
+
+/// Reads at least one entry, starting at `from`. Returns `None` if the log does not have that entry.
+pub(crate) fn read(
+    log: &LogReader,
+    from: Index,
+    to: Index,
+    bytes: u64,
+) -> Result<Option<Vec<Entry>>, ArchiveError> {
+    match log.entries(from, to, bytes) {
+        Ok(entries) => Ok(Some(entries)),
+        // Retrying cannot bring back a compacted entry, so an error here would stop the backup permanently.
+        Err(StorageError::Read(ReadError::Compacted { .. } | ReadError::NotFound { .. })) => Ok(None),
+        // A disk fault must not be mistaken for compaction, which abandons the lineage.
+        Err(error) => Err(ArchiveError::local(error)),
+    }
+}

@@ -1,0 +1,125 @@
+//! Tests for a leader whose log starts among the last entries of its lineage, as it does after it installed a snapshot.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_node::health::EntryChecksums;
+use quorate_node::storage::Storage;
+use quorate_raft::{Entry, EntryId, Index, Payload, Term, Write, WriteSeq};
+use quorate_wal::{Disk, MemDisk};
+
+use super::fixture::empty_storage;
+use super::*;
+use crate::objects::{Point, Recent};
+use crate::shipper::{Shipment, Shipper, Source, Succession};
+use crate::{Policy, log_prefix};
+
+#[test]
+fn lineage_is_continued_with_the_checksums_of_a_peer() {
+    let (backup, last) = backup_with_known_entries();
+    for base in [Index(last.0 - 3), last] {
+        let prefix = answer_of_peer(id(base), OWN);
+        assert_eq!(first_step(&backup, base, prefix), Ok(Shipment::All));
+    }
+}
+
+#[test]
+fn leader_waits_without_the_checksums() {
+    let (backup, last) = backup_with_known_entries();
+    assert_eq!(first_step(&backup, Index(last.0 - 3), None), WAITING);
+}
+
+#[test]
+fn checksums_of_a_peer_reveal_a_clone_that_diverged_before_the_local_log() {
+    let (backup, last) = backup_with_known_entries();
+    let base = Index(last.0 - 3);
+    let prefix = answer_of_peer(id(base), "another command");
+    assert_eq!(first_step(&backup, base, prefix), Err(ArchiveError::Diverged));
+}
+
+#[test]
+fn checksums_are_ignored_once_the_next_entry_is_compacted() {
+    let (backup, last) = backup_with_known_entries();
+    let prefix = answer_of_peer(id(last), OWN);
+    assert_eq!(first_step(&backup, last.next(), prefix), WAITING);
+}
+
+#[test]
+fn peer_with_another_term_at_that_index_does_not_answer() {
+    let question = EntryId::new(Index(5), Term(TERM.0 + 1));
+    assert_eq!(answer_of_peer(question, OWN), None);
+}
+
+/// Returns a backup whose last entries have the command [`OWN`], and the index at which it ends.
+fn backup_with_known_entries() -> (TestBackup, Index) {
+    let backup = TestBackup::load();
+    let mut heartbeat = heartbeat_after(&backup.chunk(LAST_CHUNK - 1));
+    let last = heartbeat.last();
+    heartbeat.recent = Recent::default().after(&entries(last, OWN));
+    backup.put_chunk(LAST_CHUNK, &heartbeat);
+    (backup, last)
+}
+
+/// The answer of a member whose log has `command` at every index.
+fn answer_of_peer(question: EntryId, command: &'static str) -> Option<EntryChecksums> {
+    let storage = storage_with(entries(question.index, command));
+    log_prefix::answer(&storage.reader(), &[question]).unwrap()
+}
+
+/// Runs the first step of a leader whose log has [`OWN`] at each index after `base`.
+fn first_step(
+    backup: &TestBackup,
+    base: Index,
+    prefix: Option<EntryChecksums>,
+) -> Result<Shipment, ArchiveError> {
+    let chunk = backup.chunk(LAST_CHUNK);
+    let stored = Index(chunk.last().0 + 2);
+    let mut storage = storage_with(entries(stored, OWN));
+    storage.compact(id(base)).unwrap();
+    storage.sync().unwrap();
+
+    Shipper::new(backup.archive.clone(), Policy::with_retention(HOUR)).step(&Source {
+        writer: &chunk.writer,
+        voters: &Placement::default(),
+        succession: &Succession::default(),
+        log: &storage.reader(),
+        prefix,
+        stored,
+        points: &[Point {
+            index: chunk.last(),
+            ..chunk.start
+        }],
+        had_backup: true,
+        now: Duration::ZERO,
+    })
+}
+
+fn storage_with(entries: Vec<Entry>) -> Storage {
+    let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+    let mut storage = empty_storage(&disk);
+    let write = Write {
+        seq: WriteSeq(1),
+        reset: None,
+        hard_state: None,
+        entries,
+    };
+    storage.append(&[write]).unwrap();
+    storage
+}
+
+fn id(index: Index) -> EntryId {
+    EntryId::new(index, TERM)
+}
+
+fn entries(last: Index, command: &'static str) -> Vec<Entry> {
+    let entry = |index| Entry {
+        id: id(Index(index)),
+        payload: Payload::Command(Bytes::from_static(command.as_bytes())),
+    };
+    (1..=last.0).map(entry).collect()
+}
+
+const LAST_CHUNK: u64 = 4;
+const TERM: Term = Term(1);
+const OWN: &str = "this cluster's command";
+const WAITING: Result<Shipment, ArchiveError> = Err(ArchiveError::Waiting(HOUR.as_secs()));
