@@ -121,8 +121,12 @@ for (const [name, viewport] of Object.entries({ desktop: DESKTOP, phone: SMALL_P
     assert.deepEqual(await values(), ["x=6", "x=5", "x=6"]);
     await predict("chosen by the leader");
     assert.equal(new Set(await values()).size, 1);
+    await predict("still differs");
+    assert.equal(new Set(await values()).size, 2);
+    await predict("overwrites the whole state");
+    assert.deepEqual(await values(), ["x=1", "x=1", "x=1"]);
     await press("Propose random");
-    await see(".kicker", "step 5");
+    await see(".kicker", "step 7");
     assert.equal(new Set(await values()).size, 3);
     await screenshot(page, `lab-nondeterminism-${name}`);
     await assertOnScreen("#replicas", "#logs");
