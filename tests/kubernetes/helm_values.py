@@ -30,7 +30,7 @@ INTRODUCTION = """# Helm values
 
 This page lists every value of the [Quorate Helm chart](../3-run/helm.md). Set values with `--set` or in a file passed
 to `--values`. The chart rejects unknown value names. Defaults are shown as JSON, and `NAME` stands for the StatefulSet
-name (see `fullnameOverride`).
+name (see `fullnameOverride`). [Helm chart](helm-chart.md) describes the resources that the chart creates.
 
 `tests/kubernetes/helm_values.py` generates this page from the chart's
 [values.yaml](../../packaging/helm/quorate/values.yaml) and schema."""

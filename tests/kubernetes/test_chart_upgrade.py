@@ -1,4 +1,4 @@
-"""Executes the Helm procedures of docs/3-run/upgrading.md, starting from the previous release's chart and binary."""
+"""Executes the upgrade and rollback of docs/3-run/helm.md, starting from the previous release's chart and binary."""
 
 import json
 from collections.abc import Callable
@@ -20,8 +20,8 @@ def test_documented_helm_upgrade_and_rollback(
     kubernetes: ChartCluster, release: Release, start_load: Callable[..., Load], binary: Path, previous_binary: Path, pytestconfig: pytest.Config
 ) -> None:
     machine = kubernetes.machine
-    upgrade = "".join(code_blocks("upgrading.md", "Upgrading with Helm"))
-    rollback = "".join(code_blocks("upgrading.md", "Rolling back with Helm"))
+    upgrade = "".join(code_blocks("helm.md", "Upgrading a release"))
+    rollback = "".join(code_blocks("helm.md", "Rolling back a release"))
     old_chart = kubernetes.released_chart(pytestconfig.getoption("previous_commit"))
     (machine.scratch / "packaging").symlink_to(REPOSITORY / "packaging")
     (machine.scratch / first_match(r"quorate_\S+_image\.tar", upgrade)).symlink_to(kubernetes.image_archive)
@@ -47,7 +47,7 @@ def test_documented_helm_upgrade_and_rollback(
 
 
 def verify_cluster(release: Release, load: Load, binary: Path) -> None:
-    """Performs the checks of "Verifying the cluster", and checks that no write has failed or been lost."""
+    """Checks the members' version, leader, hashes and backup, and that no write has failed or been lost."""
     version = release.machine.run(binary, "--version").split()[1]
     for pod in release.ready(3).values():
         assert f'quorate_build_info{{version="{version}"}} 1' in pod.ask(2381, "/metrics")[1]

@@ -13,7 +13,6 @@ from image import image
 from isolated_machine import KUBECONFIG, Machine, require_programs
 
 GUIDE = "kubernetes-control-plane.md"
-RECOVERY_GUIDE = "disaster-recovery.md"
 METRICS_PORT = 2381
 # Quorate uses this port while it runs next to etcd.
 SECOND_METRICS_PORT = 2481
@@ -27,7 +26,7 @@ class ControlPlane:
         self.quorate_version = self.etcd_version(binary, "start")
         self.image = first_match(r"localhost/quorate/etcd:[0-9a-z.-]+", read_guide(GUIDE))
         # Commands that run before each step, as if all steps were typed into one shell.
-        self.shell_setup = code_blocks(GUIDE, "Offline migration")[0] + code_blocks(GUIDE, "Live migration")[0]
+        self.shell_setup = code_blocks(GUIDE, "Preparing for a migration")[0] + code_blocks(GUIDE, "Live migration")[0]
         self.expected_objects: str | None = None
 
         archive = machine.scratch / first_match(r"quorate_\S+_image\.tar", read_guide(GUIDE))
@@ -121,7 +120,8 @@ def etcd_version(node: ControlPlane) -> str:
 
 
 def test_offline_migration_restore_and_migration_back(node: ControlPlane, etcd_version: str) -> None:
-    variables, stop_api, save, restore, start_quorate, start_api = code_blocks(GUIDE, "Offline migration")
+    [variables] = code_blocks(GUIDE, "Preparing for a migration")
+    stop_api, save, restore, start_quorate, start_api = code_blocks(GUIDE, "Offline migration")
     node.follow(stop_api, save, restore, start_quorate, start_api)
     node.assert_serves("quorate", node.quorate_version)
 
@@ -138,7 +138,7 @@ def test_offline_migration_restore_and_migration_back(node: ControlPlane, etcd_v
 
     node.follow(save)
     node.machine.retry("kubectl", "create", "secret", "generic", "discarded")
-    [recover] = code_blocks(RECOVERY_GUIDE, "Kubernetes control plane")
+    [recover] = code_blocks(GUIDE, "Recovering a control plane")
     node.follow(stop_api, f"{recover.strip()} --yes", start_api)
     node.assert_serves("recovered", node.quorate_version)
 
@@ -148,7 +148,7 @@ def test_offline_migration_restore_and_migration_back(node: ControlPlane, etcd_v
 
 def test_live_migration_with_rollback(node: ControlPlane, etcd_version: str) -> None:
     """The source is an etcd that was restored from a Quorate snapshot, as after an earlier migration and its reversal."""
-    _, stop_api, save, restore, start_quorate, start_api = code_blocks(GUIDE, "Offline migration")
+    stop_api, save, restore, start_quorate, start_api = code_blocks(GUIDE, "Offline migration")
     node.follow(stop_api, save, restore, start_quorate, start_api)
     node.assert_serves("quorate", node.quorate_version)
     node.follow(stop_api, save, *code_blocks(GUIDE, "Migrating back to etcd"), start_api)
@@ -212,7 +212,8 @@ def test_documented_kubeadm_upgrade_and_rollback(node: ControlPlane, machine: Ma
     repository, new_tag = node.image.split(":")
     old_version = node.etcd_version(previous_binary, "start")
     old_tag = f"{old_version}-quorate.previous"
-    node.shell_setup, *upgrade = code_blocks("upgrading.md", "Upgrading a kubeadm control plane")
+    [node.shell_setup] = code_blocks(GUIDE, "Connecting to Quorate")
+    upgrade = code_blocks(GUIDE, "Upgrading a control plane")
 
     machine.provision("load_image", f"{repository}:{old_tag}", previous_binary, "quorate", "etcd")
     node.install_cli(previous_binary)
@@ -229,7 +230,10 @@ def test_documented_kubeadm_upgrade_and_rollback(node: ControlPlane, machine: Ma
     node.assert_serves("upgraded", node.quorate_version)
     assert f"imageTag: {new_tag}" in machine.run("kubectl", "-n", "kube-system", "get", "configmap", "kubeadm-config", "-o", "yaml")
 
+    stop_member, start_previous = code_blocks(GUIDE, "Rolling back a control plane")
+    # The changelog lists this step for a rollback to 0.2.1.
+    delete_watermark = "rm -f /var/lib/etcd/WATERMARK-*\n"
     # These steps share a working directory, so they run in one shell.
-    node.follow("".join(code_blocks("upgrading.md", "Rolling back a kubeadm control plane")))
+    node.follow(stop_member + delete_watermark + start_previous)
     node.assert_runs(previous_binary)
     node.assert_serves("rolled-back", old_version)
