@@ -9,9 +9,10 @@
 
 use crate::local_member::LocalMember;
 use crate::privileges::write_as_operator;
+use anyhow::anyhow;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use quorate_ctl::cluster_file::{ClusterFile, client_port};
+use quorate_ctl::cluster_file::{ClusterFile, FILE_NAME, client_port};
 use quorate_ctl::credentials::{self, Credentials};
 use quorate_ctl::endpoint::without_user;
 use quorate_ctl::list;
@@ -20,6 +21,7 @@ use quorate_tls::{ClusterSecret, SecretId};
 use std::collections::BTreeSet;
 use std::env;
 use std::ffi::OsString;
+use std::io::ErrorKind;
 use std::iter::successors;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -203,6 +205,25 @@ pub(crate) fn check_credentials_flag(matches: &ArgMatches) -> Result<(), String>
         ));
     }
     Ok(())
+}
+
+/// Returns the given cluster file, or else the one in the working directory, or else the installed one.
+pub(crate) fn cluster_file_path(given: Option<&Path>) -> Option<PathBuf> {
+    // An inaccessible file is selected too, so that the error names it.
+    let is_missing = |path: &Path| {
+        path.symlink_metadata()
+            .is_err_and(|error| error.kind() == ErrorKind::NotFound)
+    };
+    let defaults = [FILE_NAME, crate::install::CLUSTER_FILE].map(Path::new);
+    let path = given.or_else(|| defaults.into_iter().find(|path| !is_missing(path)));
+    path.map(Path::to_owned)
+}
+
+/// Fails if a variable names another cluster than a file that no flag has selected.
+pub(crate) fn check_cluster_file(path: &Path, file: &ClusterFile) -> anyhow::Result<()> {
+    Candidate::of_file(path, file)
+        .check()
+        .map_err(|other| anyhow!("{other}; select a cluster with --cluster-file, or unset the variable"))
 }
 
 /// Returns the file in `QUORATE_CLUSTER_FILE`.

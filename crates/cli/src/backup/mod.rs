@@ -1,10 +1,12 @@
 //! `quorate backup`: lists, verifies and restores a continuous backup. It needs no running cluster, and changes nothing in
 //! the backup.
 
+mod location;
 mod restore;
 
 use anyhow::{Context, anyhow};
 use clap::{Args, Subcommand};
+use location::Location;
 use quorate_ctl::{BackupQuery, UndoTarget};
 use quorate_etcd_api::mvccpb::KeyValue;
 use quorate_operations::backup;
@@ -18,14 +20,14 @@ use std::path::{Path, PathBuf};
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  quorate backup list s3://bucket/prefix
-  quorate backup verify /mnt/backups/quorate --key-file backup.key
-  quorate backup restore s3://bucket/prefix --data-dir /var/lib/quorate
+  quorate backup list
+  quorate backup verify --max-age 5m
+  quorate backup list s3://bucket/prefix --key-file backup.key
 
-To enable continuous backup, start the members with
-`quorate start --backup-url URL`. Object storage credentials are read from
-environment variables such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. For
-details, see `quorate docs backups`.")]
+The cluster file supplies the backup's location and key. Object storage
+credentials are read from environment variables such as AWS_ACCESS_KEY_ID, and
+on a member's machine also from /etc/default/quorate. To restore a cluster, use
+`quorate recover`. For details, see `quorate docs backups`.")]
 pub(crate) struct Options {
     #[command(subcommand)]
     action: Action,
@@ -34,11 +36,11 @@ pub(crate) struct Options {
 #[derive(Subcommand)]
 enum Action {
     /// List the revision and time ranges that can be restored from a continuous backup
-    #[command(after_help = "Example:\n  quorate backup list s3://bucket/prefix")]
+    #[command(after_help = "Example:\n  quorate backup list")]
     List(Source),
     /// Verify every object in a continuous backup, and report gaps and unrecoverable revisions. Exits with code 1
     /// if the backup is corrupt
-    #[command(after_help = "Example:\n  quorate backup verify s3://bucket/prefix --max-age 5m")]
+    #[command(after_help = "Example:\n  quorate backup verify --max-age 5m")]
     Verify {
         #[command(flatten)]
         source: Source,
@@ -55,9 +57,13 @@ enum Action {
 #[derive(Args)]
 struct Source {
     /// Backup location: a directory path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX
+    /// [default: the cluster file's backup-url]
     #[arg(env = "QUORATE_BACKUP_URL", hide_env_values = true)]
-    url: String,
-    /// Path to the key file or cluster file for decrypting an encrypted backup
+    url: Option<String>,
+    /// Cluster file written by `quorate init` [default: ./cluster.conf, or else the installed cluster file]
+    #[arg(long, value_name = "FILE", env = "QUORATE_CLUSTER_FILE")]
+    cluster_file: Option<PathBuf>,
+    /// Key file for decrypting an encrypted backup [default: the cluster file]
     #[arg(
         long,
         alias = "backup-key-file",
@@ -83,8 +89,10 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
 
 async fn run_action(action: Action) -> anyhow::Result<()> {
     match action {
-        Action::List(source) => backup::list(&source.archive()?, source.output).await,
-        Action::Verify { source, limits } => backup::verify(&source.archive()?, &limits, source.output).await,
+        Action::List(source) => backup::list(&source.location()?.archive()?, source.output).await,
+        Action::Verify { source, limits } => {
+            backup::verify(&source.location()?.archive()?, &limits, source.output).await
+        }
         Action::Restore(options) => restore::run(*options).await,
     }
 }
@@ -118,7 +126,8 @@ pub(crate) fn archive(url: &str, key_file: Option<&Path>) -> Result<ArchiveConfi
 /// If the backup does not have the state, or cannot be read.
 pub(crate) async fn read_keys(query: BackupQuery) -> anyhow::Result<(i64, Vec<KeyValue>)> {
     show_warnings();
-    let archive = archive(&query.url, query.key_file.as_deref())?.open()?;
+    let location = Location::find(Some(&query.url), query.key_file.as_deref(), None)?;
+    let archive = location.archive()?.open()?;
     let mut goal = Goal::from(match query.target {
         UndoTarget::Revision(revision) => Moment::Revision(revision.unsigned_abs()),
         UndoTarget::Time(time) => Moment::Time(time.time()),
@@ -140,7 +149,11 @@ fn temporary_scratch() -> anyhow::Result<Scratch> {
 }
 
 impl Source {
-    fn archive(&self) -> Result<ArchiveConfig, ArchiveError> {
-        archive(&self.url, self.key_file.as_deref())
+    fn location(&self) -> anyhow::Result<Location> {
+        Location::find(
+            self.url.as_deref(),
+            self.key_file.as_deref(),
+            self.cluster_file.as_deref(),
+        )
     }
 }

@@ -15,19 +15,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  quorate backup restore s3://bucket/prefix --data-dir /var/lib/quorate
-  quorate backup restore s3://bucket/prefix --time 2026-01-31T12:00:00Z --file backup.db
-  quorate backup restore s3://bucket/prefix --revision 1042 --name a --data-dir /var/lib/quorate \\
-    --initial-advertise-peer-urls http://10.0.0.1:2380 \\
-    --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380
+  quorate backup restore --time 15m --file backup.db
+  quorate backup restore --revision 1042 --data-dir restored
 
-If the new cluster will replace the old cluster, stop the old cluster first.
-The old cluster can keep running if you only write a snapshot file or restore
-a separate copy of the data.
+This command creates a separate copy of the data, and does not affect a running
+cluster. To restore the cluster itself, use `quorate recover`.
 
+To build a replacement cluster by hand instead, stop the old cluster first.
 Restore each member on its own machine before you start any member. All flags,
-including --revision, must be identical on every member, except for --name,
---initial-advertise-peer-urls and --data-dir.
+including --revision and --initial-cluster, must be identical on every member,
+except for --name, --initial-advertise-peer-urls and --data-dir.
 
 In a managed cluster (--cluster-file or --members-file), restore only one member
 and omit --initial-cluster. The other members join the restored member
@@ -71,7 +68,9 @@ pub(super) struct Options {
 ///
 /// If the backup does not have the state or cannot be read, or the result cannot be written.
 pub(super) async fn run(options: Options) -> anyhow::Result<()> {
-    let (archive, output) = (options.source.archive()?, options.source.output);
+    let location = options.source.location()?;
+    let archive = location.archive()?;
+    let output = options.source.output;
     let moment = options
         .revision
         .map(Moment::Revision)
@@ -80,7 +79,7 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     goal.lineage = options.lineage;
     let access = options.restore_credentials.then(AccessRule::restored);
     if let Some(file) = options.file {
-        let key = options.source.key_file.and_then(|key| key.canonicalize().ok());
+        let key = location.key_file.and_then(|key| key.canonicalize().ok());
         ensure!(
             key.is_none() || key != file.canonicalize().ok(),
             "--file would overwrite the backup key file; choose a different output path"

@@ -2,14 +2,13 @@
 
 use super::survey::Survey;
 use crate::selection::{self, Candidate};
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use clap::Args;
 use quorate_ctl::admin::Admin;
 use quorate_ctl::cluster_file::{self, ClusterFile};
 use quorate_ctl::credentials::{self, Credentials};
 use quorate_ctl::list;
 use quorate_ctl::output::shell_word;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// The flags of commands that need the cluster secret. They do not connect with the administrator's credentials, so
@@ -44,14 +43,11 @@ pub(crate) struct Session {
 
 impl SecretFlags {
     pub(crate) fn open(&self) -> anyhow::Result<(Session, ClusterFile)> {
-        let path = self.cluster_file.clone().or_else(default_cluster_file);
-        let path = path
+        let path = selection::cluster_file_path(self.cluster_file.as_deref())
             .context("found no cluster.conf in this directory; pass the cluster file with --cluster-file")?;
         let file = ClusterFile::read(&path)?;
         if !self.names_cluster() {
-            Candidate::of_file(&path, &file).check().map_err(|other| {
-                anyhow!("{other}; select a cluster with --cluster-file, or unset the variable")
-            })?;
+            selection::check_cluster_file(&path, &file)?;
         }
         let session = self.session(&path, Credentials::for_operator(&file)?)?;
         Ok((session, file))
@@ -136,16 +132,6 @@ impl Session {
         })?;
         Survey::from_answers(&answers)
     }
-}
-
-fn default_cluster_file() -> Option<PathBuf> {
-    let candidates = [cluster_file::FILE_NAME, crate::install::CLUSTER_FILE].map(PathBuf::from);
-    // An inaccessible file is selected too, so that the error names it.
-    let is_missing = |path: &Path| {
-        path.symlink_metadata()
-            .is_err_and(|error| error.kind() == ErrorKind::NotFound)
-    };
-    candidates.into_iter().find(|path| !is_missing(path))
 }
 
 fn https_url(endpoint: &str) -> anyhow::Result<String> {

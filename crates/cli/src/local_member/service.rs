@@ -14,7 +14,7 @@ pub(crate) struct ServiceEnvironment(BTreeMap<String, String>);
 
 impl ServiceEnvironment {
     /// Returns `None` if the package is not installed, or this user may not read the file.
-    pub(super) fn read() -> Option<Self> {
+    pub(crate) fn read() -> Option<Self> {
         Some(Self::parse(&fs::read_to_string(FILE).ok()?))
     }
 
@@ -52,7 +52,7 @@ impl ServiceEnvironment {
 
     /// Restarts this command with the service's object store variables, if it lacks any of them. The object store
     /// client reads the process environment, which cannot be changed safely once threads are running.
-    pub(super) fn adopt_object_store_variables(&self) -> anyhow::Result<()> {
+    pub(crate) fn adopt_object_store_variables(&self) -> anyhow::Result<()> {
         let is_for_store = |name: &str| STORE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
         let missing = Vec::from_iter(
             self.0
