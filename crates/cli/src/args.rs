@@ -11,6 +11,7 @@
 //! - A mistake is reported in one line.
 
 mod go_flags;
+mod groups;
 mod secrets;
 
 use crate::program::Quorate;
@@ -47,49 +48,37 @@ struct Cli {
 
 const EXAMPLES: &str = "\
 Examples:
-  quorate dev                                     run a local three-member cluster on 127.0.0.1:2379
   quorate init a=10.0.0.1 b=10.0.0.2 c=10.0.0.3   create the files for a secure cluster
-  quorate start --cluster-file cluster.conf       run one cluster member
   quorate status                                  check the health of the cluster
-  quorate credentials issue app --prefix /app/    issue credentials for a client
-  quorate member list                             list the cluster members
-  quorate recover                                 repair a cluster that has lost quorum or data
-  quorate snapshot save backup.db                 save a snapshot in etcd's format
-  quorate backup list s3://bucket/prefix          list the restorable revisions in a backup
-  quorate migrate --help                          show how to migrate a running etcd cluster
-  quorate ctl put hello world                     write a key, using etcdctl syntax
-  quorate dashboard                               inspect a cluster in a browser
-  quorate bench put --clients 100 --total 100000  benchmark a running cluster
-  quorate docs quickstart                         read a page of the manual
-  quorate lab                                     explore Raft interactively in a browser
-  quorate sim run --seeds 100 --seed 1            run deterministic simulation tests";
+  quorate ctl put hello world                     write a key
+  quorate docs quickstart                         read a page of the manual";
 
 /// The commands of `quorate`.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Run a local development cluster in a single process
+    /// Run a local development cluster in one process, without TLS
     Dev(dev::Options),
-    /// Create the cluster file and administrator credentials for a secure cluster
+    /// Create the cluster file and the administrator's credentials
     Init(init::Options),
     /// Install a cluster file and start the systemd service
     Install(install::Options),
-    /// Run a cluster member, configured with a cluster file or with etcd-compatible flags and environment variables
+    /// Run a member, configured with a cluster file or with etcd's flags
     Start(Box<start::Options>),
-    /// Show whether the cluster accepts writes, the state of each member, and the next step for each problem
+    /// Show the health of the cluster, and the next step for each problem
     Status(Box<crate::status::Options>),
-    /// List, add, remove, promote or replace cluster members
+    /// List the members, or replace one in a cluster without a cluster file
     Member(member::Options),
     /// Issue, list and revoke client credentials
     Credentials(Box<credentials::Options>),
     /// Rotate the cluster secret
     Secret(Box<secret::Options>),
-    /// Recover from quorum loss, data loss or split brain, or return the cluster to an earlier time
+    /// Restore a backup, or recover from quorum loss or split brain
     Recover(Box<recover::Options>),
     /// Save, verify and restore snapshot files
     Snapshot(snapshot::Options),
-    /// List, verify and restore a continuous backup
+    /// List, verify or copy data from the continuous backup
     Backup(Box<backup::Options>),
-    /// Migrate a running etcd cluster to Quorate without reconfiguring its clients, or roll back
+    /// Move the clients of a running etcd cluster to Quorate, or back
     Migrate(Box<migrate::Options>),
     /// Set a new password for the root user, without the old one
     ///
@@ -97,9 +86,9 @@ pub(crate) enum Command {
     /// a quorum. The command prompts for the password twice, or reads one line if standard input is not a terminal.
     #[command(after_help = "Example:\n  quorate reset-root-password --data-dir /var/lib/quorate")]
     ResetRootPassword(crate::local_member::Flags),
-    /// Read and write keys and administer a cluster, using etcdctl-compatible commands
+    /// Read and write keys, with etcdctl's commands
     Ctl(Box<quorate_ctl::Options<Quorate>>),
-    /// Serve a cluster's web dashboard locally, using the same certificates and credentials as `quorate ctl`
+    /// Serve the cluster's web dashboard on this machine, with your credentials
     Dashboard(Box<quorate_ctl::dashboard::Options>),
     /// Verify and restore snapshot files, using etcdutl-compatible commands
     #[command(hide = true)]
@@ -112,9 +101,9 @@ pub(crate) enum Command {
     },
     /// Benchmark the throughput and latency of a running cluster
     Bench(quorate_bench::Options),
-    /// Test Quorate in a deterministic simulator, with simulated clocks, network and disks
+    /// Test Quorate with simulated clocks, networks and disks
     Sim(sim::Options),
-    /// Serve the Raft laboratory, a web application for observing a simulated cluster and injecting faults
+    /// Explore a simulated cluster and inject faults in a browser
     Lab(lab::Options),
     /// Learn Raft through interactive lessons in the terminal
     Learn(learn::Options),
@@ -446,7 +435,7 @@ fn command(lookup: impl Fn(&str) -> Option<OsString>) -> clap::Command {
         let name = quorate_ctl::variable(arg.get_long()?);
         set(&lookup, &name).filter(|_| arg.is_global_set())
     };
-    secrets::hide_variables(Cli::command())
+    secrets::hide_variables(groups::with_grouped_help(Cli::command()))
         .mut_subcommand("start", |start| {
             let start = start.args(etcd_flags::unserved().iter().map(UnsupportedFlag::arg));
             start.mut_args(|arg| with_default(with_go_booleans(arg), for_start))
@@ -462,7 +451,7 @@ fn command(lookup: impl Fn(&str) -> Option<OsString>) -> clap::Command {
             snapshot.mut_subcommand("restore", with_go_booleans_everywhere)
         })
         .mut_subcommands(|command| match command.get_name() {
-            "member" | "migrate" | "snapshot" | "status" | "bench" | "credentials" | "secret" => {
+            "member" | "migrate" | "snapshot" | "status" | "bench" | "credentials" | "secret" | "backup" => {
                 with_variables(command, &lookup)
             }
             _ => command,

@@ -307,16 +307,14 @@ fn pair(first: SocketAddr, offset: u16) -> Option<(SocketAddr, SocketAddr)> {
 /// Prints the addresses of the nodes, and commands to try.
 fn print_instructions(configs: &[ServerConfig], options: &Options) -> anyhow::Result<()> {
     let data_dir = std::path::absolute(&options.data_dir).unwrap_or_else(|_| options.data_dir.clone());
-    let endpoints: Vec<String> = configs.iter().map(client_endpoint).collect();
     output::print_if_read(&format!(
         "\nQuorate {version} development cluster is ready ({nodes}).\n\n{members}\n\n\
          Data directory: {data}\n\n\
          Dashboard: http://{one}/dashboard/{edits}\n\n\
          Try these commands in another terminal:\n\n\
-         \x20 export ETCDCTL_ENDPOINTS={all}\n\
-         \x20 {program} ctl put hello world\n\
-         \x20 {program} ctl get hello\n\
-         \x20 {program} ctl endpoint status -w table\n\
+         \x20 {program} ctl put hello world --endpoints {one}\n\
+         \x20 {program} ctl get hello --endpoints {one}\n\
+         \x20 {program} status --endpoints {one}\n\
          \x20 curl http://{one}/health\n\n\
          Press Ctrl-C to stop the cluster. Data is preserved across restarts.\n",
         version = env!("CARGO_PKG_VERSION"),
@@ -329,8 +327,7 @@ fn print_instructions(configs: &[ServerConfig], options: &Options) -> anyhow::Re
         nodes = number(configs.len()),
         members = members(configs).trim_fmt(),
         data = data_dir.display(),
-        all = endpoints.join(","),
-        one = endpoints.first().map_or("", String::as_str),
+        one = configs.first().map(client_endpoint).unwrap_or_default(),
     ))
 }
 

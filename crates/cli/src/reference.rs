@@ -109,6 +109,14 @@ fn describe(command: &Command, parent: &Command, connection: &[String]) -> Strin
         text += &index(command);
     }
     let mut own = rows(command, parent);
+    let inherited = shared_rows(parent, connection);
+    if !inherited.is_empty() {
+        own.retain(|row| !inherited.contains(row));
+        let group = parent.get_bin_name().unwrap();
+        let anchor = group.replace(' ', "-");
+        text += &format!("\nThis command accepts the options of [`{group}`](#{anchor}).\n");
+    }
+    own.extend(shared_rows(command, connection));
     if connection.iter().all(|row| own.contains(row)) {
         own.retain(|row| !connection.contains(row));
         text += "\nThis command accepts the [connection options](#connection-options).\n";
@@ -124,6 +132,17 @@ fn describe(command: &Command, parent: &Command, connection: &[String]) -> Strin
     );
     text.extend(visible(command).map(|inner| describe(inner, command, connection)));
     text
+}
+
+/// The rows that all of many subcommands have, which are listed once, for `parent`.
+fn shared_rows(parent: &Command, connection: &[String]) -> Vec<String> {
+    let tables = Vec::from_iter(visible(parent).map(|command| rows(command, parent)));
+    let [first, _, _, _, ..] = &tables[..] else {
+        return Vec::new();
+    };
+    let is_shared =
+        |row: &&String| !connection.contains(row) && tables.iter().all(|table| table.contains(row));
+    first.iter().filter(is_shared).cloned().collect()
 }
 
 /// The table rows for the arguments of `command`, except the global options that it inherits.

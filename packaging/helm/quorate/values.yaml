@@ -24,10 +24,8 @@ extraEnv: []
 
 ## Recovery and safety checks
 
-# Rebuild the cluster from one surviving member after a majority of the members have lost their data. Copy the value
-# from the `recover` line in the surviving member's log, for example `quorate-0 88969dbf9c292978 5120@3` (member name,
-# cluster ID, and last Raft log index and term). Setting this value does not restart the pods. Prefer
-# `kubectl exec -it quorate-0 -- quorate recover`, which selects the newest data automatically.
+# Superseded by `kubectl exec -it quorate-0 -- quorate recover`. Rebuilds the cluster from one surviving member, given as
+# `NAME CLUSTER-ID INDEX@TERM`. Setting this value does not restart the pods.
 recover: ""
 
 # Prevent the members from bootstrapping a new, empty cluster if all volumes are lost after the initial bootstrap. The

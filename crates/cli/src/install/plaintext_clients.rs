@@ -26,7 +26,8 @@ pub(super) async fn check(plan: &Plan, host: &Host) -> anyhow::Result<()> {
     ensure!(
         obstacles.is_empty(),
         "clients that still use plaintext would be locked out: {}. Repeat the command when all members are \
-         running and all clients use TLS (see `quorate docs deployment`), or pass --force",
+         running and all clients use TLS (see `quorate docs etcd-flags adopting-a-cluster-file`), \
+         or pass --force",
         obstacles.join("; ")
     );
     Ok(())

@@ -143,7 +143,7 @@ fn check_current_settings(
         ensure!(
             has_cluster_file,
             "this member already uses TLS with its own certificates, which this cluster file would replace; to keep \
-             them, use a file from `quorate init --client-tls MODE --peer-tls MODE` (see `quorate docs deployment \
+             them, use a file from `quorate init --client-tls MODE --peer-tls MODE` (see `quorate docs cluster-file \
              using-your-own-ca`)"
         );
         ensure!(
@@ -155,7 +155,8 @@ fn check_current_settings(
     ensure!(
         has_cluster_file || options.allow_plaintext,
         "this machine has the data of a member without a cluster file, whose peers and clients would be locked \
-         out; install the file with --allow-plaintext on every machine first (see `quorate docs deployment`). If \
+         out; install the file with --allow-plaintext on every machine first \
+         (see `quorate docs etcd-flags adopting-a-cluster-file`). If \
          nothing uses plaintext, for example after a restore, pass --force instead"
     );
     Ok(())

@@ -289,7 +289,7 @@ impl Cluster {
             None => error,
             Some(member) => anyhow!(
                 "cannot remove a voting member until new member {} has caught up with the leader; start \
-                 the new member, or remove it with `quorate member remove {:016x}` ({error})",
+                 the new member, or remove it with `quorate ctl member remove {:016x}` ({error})",
                 unstarted.describe(member),
                 member.id
             ),

@@ -21,7 +21,11 @@ use quorate_operations::terminal::Output;
 
 /// The arguments of `quorate member`.
 #[derive(Args)]
-#[command(after_help = "Example:\n  quorate member list --endpoints 10.0.0.1:2379,10.0.0.2:2379")]
+#[command(after_help = "\
+Example:
+  quorate member list
+
+To add, move or remove a member, edit the cluster file (see `quorate docs deployment`).")]
 pub(crate) struct Options {
     #[command(subcommand)]
     action: Action,
@@ -35,9 +39,14 @@ enum Action {
         #[command(flatten)]
         common: Common,
     },
-    /// Add a member and print the command to start it. By default, the member is promoted from learner to voting
-    /// member once it has caught up with the leader
-    #[command(after_help = "Example:\n  quorate member add --name d --peer-url http://10.0.0.4:2380")]
+    /// Superseded: to add a member, add its line to the cluster file. With etcd's flags, use `quorate ctl member add`
+    ///
+    /// This command adds a member and prints the command to start it. By default, the member is promoted from learner
+    /// to voting member once it has caught up with the leader.
+    #[command(
+        hide = true,
+        after_help = "Example:\n  quorate member add --name d --peer-url http://10.0.0.4:2380"
+    )]
     Add {
         #[command(flatten)]
         common: Common,
@@ -47,16 +56,17 @@ enum Action {
         #[arg(long)]
         witness: bool,
     },
-    /// Permanently remove a member from the cluster
-    #[command(after_help = "Example:\n  quorate member remove c")]
+    /// Superseded: to remove a member, delete its line from the cluster file. With etcd's flags, use
+    /// `quorate ctl member remove`
+    #[command(hide = true, after_help = "Example:\n  quorate member remove c")]
     Remove {
         #[command(flatten)]
         common: Common,
         /// Member name or hexadecimal member ID
         member: String,
     },
-    /// Promote a learner to a voting member. Needed only when learners are not promoted automatically
-    #[command(after_help = "Example:\n  quorate member promote d")]
+    /// Superseded: learners are promoted automatically. If you have disabled that, use `quorate ctl member promote`
+    #[command(hide = true, after_help = "Example:\n  quorate member promote d")]
     Promote {
         #[command(flatten)]
         common: Common,

@@ -80,7 +80,7 @@ pub(super) async fn replace(
         members = follow(cluster, id, dead_id, &new) => members?,
         _ = tokio::signal::ctrl_c() => bail!(
             "interrupted; the member replacement continues in the background until member {id:016x} has \
-             caught up; to cancel it, run `quorate member remove {id:016x}`"
+             caught up; to cancel it, run `quorate ctl member remove {id:016x}`"
         ),
     };
     Ok(Replaced {
@@ -126,7 +126,7 @@ async fn begin(cluster: &Cluster, dead: &Member, new: &mut NewMember) -> anyhow:
         None => added.with_context(|| {
             format!(
                 "removed member {:016x} but failed to add its replacement (retry with \
-                 `quorate member add --name {} --peer-url {url}`)",
+                 `quorate ctl member add {} --peer-urls {url}`)",
                 dead.id, new.name
             )
         })?,

@@ -65,9 +65,12 @@ Examples:
     },
     /// Restore a Quorate or etcd snapshot file to a member data directory for a new cluster
     Restore(Box<restore::Options>),
-    /// Convert a stopped member's data directory for a rollback to Quorate 0.1.0. Rollbacks to later releases do
-    /// not need this command
-    #[command(after_help = "\
+    /// Superseded: to roll back, install the older release (see `quorate docs upgrading`)
+    ///
+    /// This command converts a stopped member's data directory for a rollback to Quorate 0.1.0.
+    #[command(
+        hide = true,
+        after_help = "\
 Examples:
   quorate snapshot downgrade --data-dir /var/lib/quorate
 
@@ -76,7 +79,8 @@ values. It also needs enough memory to hold all values and their history.
 
 You do not need this command to roll back to 0.1.1. Release 0.1.1 also reports
 its version as 0.1.0; to distinguish the two releases, check for the
-`quorate lab` command, which 0.1.0 does not have.")]
+`quorate lab` command, which 0.1.0 does not have."
+    )]
     Downgrade {
         /// Data directory of the stopped member
         #[arg(long, value_name = "DIR")]

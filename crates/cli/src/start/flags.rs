@@ -95,7 +95,7 @@ pub(super) struct Cluster {
     #[arg(long, value_name = "NAMES", value_parser = list::<String>, default_value = "", hide_default_value = true)]
     pub(super) initial_witnesses: List<String>,
     /// Automatically promote learners to voting members once they have caught up with the leader. If false, promote
-    /// learners with `quorate member promote`
+    /// learners with `quorate ctl member promote`
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub(super) auto_promote_learners: bool,
     /// Maximum number of learners in the cluster, including newly added members that have not been promoted yet

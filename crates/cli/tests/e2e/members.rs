@@ -112,7 +112,7 @@ fn a_new_member_that_was_never_started_is_named_and_removed_by_its_name() {
         let refused = json(cluster, &[0, 1, 2], "remove n3").await;
         let refused = refused.err().context("n3 left")?.to_string();
         let id = between(&refused, "\"n4\" (", ", not started)")?;
-        assert_says(&refused, &[&format!("`quorate member remove {id}`")]);
+        assert_says(&refused, &[&format!("`quorate ctl member remove {id}`")]);
         let listed = json(cluster, &[0], "remove n4").await?;
         ensure!(names(&listed) == ["n1", "n2", "n3"], "{listed}");
         Ok(())

@@ -204,7 +204,7 @@ fn new_cluster(members: &InitialCluster, data_dir: &Path) -> String {
         "waiting for the new cluster ({members}) to elect its first leader; start a majority of its \
          members. If a member name or URL is wrong, stop this member, correct the setting, delete the newly \
          created data directory {0}, and restart (the directory stores the original settings). If the other \
-         members already form a cluster, stop this member, delete {0}, run `quorate member add`, and \
+         members already form a cluster, stop this member, delete {0}, run `quorate ctl member add`, and \
          restart with --initial-cluster-state existing",
         data_dir.display()
     )

@@ -27,7 +27,7 @@
 //! - At startup, [`check`] runs before the markers are rewritten. Rewriting them erases the evidence of a script.
 //! - A crash while the markers are written, or a corrupt token, never makes [`check`] fail.
 //!
-//! Detection is best effort: `docs/3-run/migration.md` lists the scripts that go unnoticed. See
+//! Detection is best effort: `docs/6-reference/migration-limits.md` lists the scripts that go unnoticed. See
 //! `docs/internals/design/storage.md` for the rest of the data directory.
 
 mod keeper;

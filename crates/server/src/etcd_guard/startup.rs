@@ -150,7 +150,7 @@ fn refusal(path: &Path, state: DirectoryState, tampering: Tampering) -> StartErr
          member, move the entire data directory away \
          (see `quorate docs disaster-recovery replacing-a-failed-member`). \
          To restore the cluster, move the entire data directory away on every member and run \
-         `quorate snapshot restore` (see `quorate docs backups restoring-a-cluster-manually`). To start \
+         `quorate snapshot restore` (see `quorate docs etcd-flags restoring-a-cluster-manually`). To start \
          with {data}, move both {member} and {guard} out of the data directory, if they exist"
     ))
 }

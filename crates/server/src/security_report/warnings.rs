@@ -84,8 +84,8 @@ pub(super) fn insecure(gaps: &[&str]) -> Option<Warning> {
     Some(Warning {
         cause: INSECURE.to_owned(),
         text: format!("other machines can connect without {missing}"),
-        advice: "Secure the cluster with `quorate init` (see `quorate docs deployment`), or with your own \
-                 certificates (see `quorate docs security`)."
+        advice: "Secure the cluster with a cluster file from `quorate init`, or with your own certificates \
+                 (see `quorate docs etcd-flags`)."
             .to_owned(),
         details: Vec::new(),
     })

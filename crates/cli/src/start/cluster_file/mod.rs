@@ -237,7 +237,7 @@ fn refuse_conflicts(file: &ClusterFile, given: &BTreeSet<String>) -> anyhow::Res
             CERTIFICATE_FLAGS,
             "this file issues all certificates from its secret",
             "to keep your own certificates, use a file from `quorate init --client-tls MODE --peer-tls MODE` (see \
-             `quorate docs deployment using-your-own-ca`). Otherwise, remove the flags or their environment variables",
+             `quorate docs cluster-file using-your-own-ca`). Otherwise, remove the flags or their environment variables",
         ),
         (
             &["replicate-from"],
