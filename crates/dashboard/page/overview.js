@@ -42,7 +42,7 @@ const Figure = ({ name, value, note, view, level = "" }) =>
   </a>`;
 
 function Figures({ status, tops }) {
-  const limit = status.quota < 2 ** 60 ? `${size(status.quota)} quota, ` : "";
+  const limit = status.quota < 2 ** 60 ? `${size(status.quota)} limit, ` : "";
   const history = Math.round((100 * (status.historyBytes ?? 0)) / status.bytes);
   return html`<div class="figures">
     <${Figure} name="Keys" view="keys" value=${number(status.keys)}

@@ -51,7 +51,7 @@ function Prefixes({ prefix, report: { total, parts, others, quotaBytes } }) {
       <div class="row shares">
         <span class="grow">
           <b>${size(bytesOf(total))}</b> in ${count(total.keys, "key")}
-          ${quotaBytes < 2 ** 60 && html`<span class="muted"> (storage quota: ${size(quotaBytes)})</span>`}
+          ${quotaBytes < 2 ** 60 && html`<span class="muted"> (storage limit: ${size(quotaBytes)})</span>`}
         </span>
         <span class="dot live">${size(total.liveBytes)} of live data</span>
         <span class="dot past">${size(total.historyBytes)} of history (reclaimable by compaction)</span>
