@@ -25,6 +25,9 @@ pub(super) fn find(reference: &str, section: Option<&str>) -> Result<&'static st
     let section = section.unwrap_or(fragment);
     let pages: Vec<&Page> = PAGES.iter().filter(|page| refers_to(target, page)).collect();
     let Some(&first) = pages.first() else {
+        if let Some(current) = moved_page(target) {
+            return find(current, Some(section).filter(|section| !section.is_empty()));
+        }
         return Err(match developer_page(reference) {
             Some(path) => LookupError::DeveloperPage(path.to_owned()),
             None => LookupError::UnknownPage(target.to_owned(), section.to_owned()),
@@ -43,9 +46,15 @@ pub(super) fn find(reference: &str, section: Option<&str>) -> Result<&'static st
 
 fn refers_to(target: &str, page: &Page) -> bool {
     let links_to_page = |source: &Page| resolve(source.path, target).is_some_and(|path| path == page.path);
-    target.eq_ignore_ascii_case(page.name)
-        || MOVED_PAGES.contains(&(target, page.name))
-        || PAGES.iter().any(links_to_page)
+    target.eq_ignore_ascii_case(page.name) || PAGES.iter().any(links_to_page)
+}
+
+/// What replaces a former page, given its name, its path, or a link to it.
+fn moved_page(target: &str) -> Option<&'static str> {
+    let path_end = format!("/{}", target.trim_start_matches("../"));
+    let is_meant = |former: &str| former.eq_ignore_ascii_case(target) || former.ends_with(&path_end);
+    let found = MOVED_PAGES.iter().find(|(former, _)| is_meant(former));
+    found.map(|(_, current)| *current)
 }
 
 /// The repository path of a relative `link` in the file `source`, or `None` if the link leaves the repository.
@@ -67,10 +76,13 @@ fn text(page: &Page, section: &str) -> Option<&'static str> {
         return Some(page.text);
     }
     let wanted = anchor(section);
-    let found = sections(page.text).into_iter().find(|section| {
-        let renaming = (page.name, wanted.as_str(), section.anchor.as_str());
-        section.anchor == wanted || MOVED_SECTIONS.contains(&renaming)
-    });
+    let reference = format!("{}#{wanted}", page.name);
+    if let Some((_, current)) = MOVED_SECTIONS.iter().find(|(former, _)| *former == reference) {
+        return find(current, None).ok();
+    }
+    let found = sections(page.text)
+        .into_iter()
+        .find(|section| section.anchor == wanted);
     found.map(|section| section.text)
 }
 
@@ -156,7 +168,7 @@ impl fmt::Display for LookupError {
             }
             Self::NoMatch(query) => write!(
                 f,
-                "no section of the manual matches {query:?}; try fewer words, or list the pages with `quorate docs`"
+                "no section of the manual matches {query:?}; try other words, or list the pages with `quorate docs`"
             ),
         }
     }
@@ -190,7 +202,7 @@ mod tests {
                 if !path.starts_with("docs/internals/") || link.starts_with('#') || link.contains("://") {
                     continue;
                 }
-                if path.contains("corner-cases.md") {
+                if PAGES.iter().any(|page| path.starts_with(page.path)) {
                     assert!(find(link, None).is_ok(), "{link}");
                 } else {
                     let error = find(link, None).unwrap_err().to_string();
@@ -220,13 +232,11 @@ mod tests {
 
     #[test]
     fn former_names_resolve_to_current_text() {
-        for (path, name) in MOVED_PAGES {
-            assert_eq!(find(path, None).unwrap(), find(name, None).unwrap());
-        }
-        for &(name, former, current) in MOVED_SECTIONS {
+        for (former, current) in MOVED_PAGES.iter().chain(MOVED_SECTIONS) {
             assert_eq!(
-                find(name, Some(former)).unwrap(),
-                find(name, Some(current)).unwrap()
+                find(former, None).unwrap(),
+                find(current, None).unwrap(),
+                "{former}"
             );
         }
     }

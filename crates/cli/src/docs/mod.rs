@@ -5,11 +5,12 @@
 
 mod lookup;
 mod pages;
+mod search;
 mod sections;
 
 use clap::Args;
 use lookup::LookupError;
-use pages::{PAGES, Page};
+use pages::{Page, listed_pages};
 use quorate_ctl::output;
 use sections::{Section, sections};
 
@@ -20,13 +21,13 @@ Examples:
   quorate docs                                  list the pages
   quorate docs backups | less                   read a page
   quorate docs disaster-recovery quorum-loss    read one section
-  quorate docs --search 'disk full'             list the matching sections")]
+  quorate docs --search 'disk full'             list the best matching sections")]
 pub(crate) struct Options {
     /// Page name, or a link copied from a page or a message [default: list the pages]
     page: Option<String>,
     /// Section heading or its anchor, such as quorum-loss [default: the whole page]
     section: Option<String>,
-    /// List the sections that contain every word of this text, ignoring case
+    /// List the sections that best match these words or this question
     #[arg(long, value_name = "TEXT", conflicts_with = "page", value_parser = query)]
     search: Option<String>,
 }
@@ -46,10 +47,8 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 
 fn contents() -> String {
     let title = |page: &Page| sections(page.text).first().map_or("", |section| section.title);
-    let width = PAGES.iter().map(|page| page.name.len()).max().unwrap_or(0);
-    let lines = PAGES
-        .iter()
-        .map(|page| format!("{:width$}  {}\n", page.name, title(page)));
+    let width = listed_pages().map(|page| page.name.len()).max().unwrap_or(0);
+    let lines = listed_pages().map(|page| format!("{:width$}  {}\n", page.name, title(page)));
     let list: String = lines.collect();
     format!(
         "{list}\nRead a page with `quorate docs PAGE [SECTION]`, or search with `quorate docs --search TEXT`.\n"
@@ -60,52 +59,19 @@ fn query(text: &str) -> Result<String, &'static str> {
     if text.trim().is_empty() {
         return Err("the search text must contain at least one word");
     }
-    Ok(normalize(text))
+    Ok(text.to_owned())
 }
 
 /// One shell command per matching section, best matches first.
 fn search(query: &str) -> Result<String, LookupError> {
-    let mut found = Vec::new();
-    for page in PAGES {
-        for section in sections(page.text) {
-            if let Some(rank) = rank(&section, query) {
-                found.push((rank, command(page, &section)));
-            }
-        }
-    }
+    let found = search::search(query);
     if found.is_empty() {
         return Err(LookupError::NoMatch(query.to_owned()));
     }
-    found.sort_by_key(|(rank, _)| *rank);
-    Ok(found.into_iter().map(|(_, command)| command).collect())
-}
-
-/// How a section matches a query, from best to worst.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
-    Heading,
-    Phrase,
-    Words,
-}
-
-fn rank(section: &Section<'_>, query: &str) -> Option<Rank> {
-    let has_all_words = |text: &str| query.split(' ').all(|word| text.contains(word));
-    let text = normalize(section.own_text);
-    if has_all_words(&normalize(section.title)) {
-        Some(Rank::Heading)
-    } else if text.contains(query) {
-        Some(Rank::Phrase)
-    } else {
-        has_all_words(&text).then_some(Rank::Words)
-    }
-}
-
-/// Lowercases `text` and collapses its whitespace, so that a phrase matches across a line break.
-fn normalize(text: &str) -> String {
-    text.split_whitespace()
-        .collect::<Vec<_>>()
-        .join(" ")
-        .to_lowercase()
+    Ok(found
+        .iter()
+        .map(|(page, section)| command(page, section))
+        .collect())
 }
 
 fn command(page: &Page, section: &Section<'_>) -> String {

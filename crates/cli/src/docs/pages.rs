@@ -26,39 +26,29 @@ macro_rules! page {
 /// All pages, in reading order. `tests/docs/check.py` parses this list.
 pub(super) static PAGES: &[Page] = &[
     page!("overview", "docs/", "README.md"),
-    page!("quickstart", "docs/", "1-start/quickstart.md"),
     page!("installation", "docs/", "1-start/installation.md"),
-    page!("when-to-use", "docs/", "1-start/when-to-use.md"),
-    page!("supported-platforms", "docs/", "1-start/supported-platforms.md"),
-    page!("external-tests", "docs/", "1-start/external-tests.md"),
+    page!("quickstart", "docs/", "1-start/quickstart.md"),
     page!("architecture", "docs/", "2-concepts/architecture.md"),
     page!("guarantees", "docs/", "2-concepts/guarantees.md"),
-    page!("membership", "docs/", "2-concepts/membership.md"),
-    page!("storage", "docs/", "2-concepts/storage.md"),
-    page!(
-        "overload-protection",
-        "docs/",
-        "2-concepts/overload-protection.md"
-    ),
     page!("deployment", "docs/", "3-run/deployment.md"),
-    page!("custom-deployment", "docs/", "3-run/custom-deployment.md"),
+    page!("clients", "docs/", "1-start/clients.md"),
+    page!("security", "docs/", "3-run/security.md"),
+    page!("monitoring", "docs/", "3-run/monitoring.md"),
+    page!("troubleshooting", "docs/", "3-run/troubleshooting.md"),
+    page!("backups", "docs/", "3-run/backups.md"),
+    page!("undo", "docs/", "3-run/undo.md"),
+    page!("disaster-recovery", "docs/", "3-run/disaster-recovery.md"),
+    page!("upgrading", "docs/", "3-run/upgrading.md"),
+    page!("standby-site", "docs/", "3-run/standby-site.md"),
+    page!("migration", "docs/", "3-run/migration.md"),
+    page!("etcd-flags", "docs/", "3-run/etcd-flags.md"),
     page!("helm", "docs/", "3-run/helm.md"),
+    page!("migration-helm", "docs/", "3-run/migration-helm.md"),
     page!(
         "kubernetes-control-plane",
         "docs/",
         "3-run/kubernetes-control-plane.md"
     ),
-    page!("migration", "docs/", "3-run/migration.md"),
-    page!("migration-helm", "docs/", "3-run/migration-helm.md"),
-    page!("security", "docs/", "3-run/security.md"),
-    page!("tls", "docs/", "3-run/tls.md"),
-    page!("monitoring", "docs/", "3-run/monitoring.md"),
-    page!("upgrading", "docs/", "3-run/upgrading.md"),
-    page!("backups", "docs/", "3-run/backups.md"),
-    page!("undo", "docs/", "3-run/undo.md"),
-    page!("troubleshooting", "docs/", "3-run/troubleshooting.md"),
-    page!("disaster-recovery", "docs/", "3-run/disaster-recovery.md"),
-    page!("standby-site", "docs/", "3-run/standby-site.md"),
     page!("library", "docs/", "4-library/README.md"),
     page!("library-clients", "docs/", "4-library/clients.md"),
     page!("library-operating", "docs/", "4-library/operating.md"),
@@ -69,23 +59,35 @@ pub(super) static PAGES: &[Page] = &[
     page!("how-raft-works", "docs/", "5-learn/how-raft-works.md"),
     page!("laboratory", "docs/", "5-learn/laboratory.md"),
     page!("simulator", "docs/", "5-learn/simulator.md"),
+    page!("cluster-file", "docs/", "6-reference/cluster-file.md"),
     page!("configuration", "docs/", "6-reference/configuration.md"),
     page!("cli", "docs/", "6-reference/cli.md"),
     page!("ctl", "docs/", "6-reference/ctl.md"),
-    page!("ctl-follow", "docs/", "6-reference/ctl-follow.md"),
-    page!("exit-codes", "docs/", "6-reference/exit-codes.md"),
-    page!("helm-values", "docs/", "6-reference/helm-values.md"),
-    page!("limits", "docs/", "6-reference/limits.md"),
     page!("status", "docs/", "6-reference/status.md"),
     page!("command-recover", "docs/", "6-reference/recover.md"),
+    page!("backup-reference", "docs/", "6-reference/backup.md"),
+    page!("command-undo", "docs/", "6-reference/undo.md"),
+    page!("exit-codes", "docs/", "6-reference/exit-codes.md"),
+    page!("tls", "docs/", "6-reference/tls.md"),
+    page!("audit-log", "docs/", "6-reference/audit-log.md"),
+    page!("storage", "docs/", "6-reference/storage.md"),
+    page!("limits", "docs/", "6-reference/limits.md"),
     page!("health", "docs/", "6-reference/health.md"),
     page!("metrics", "docs/", "6-reference/metrics.md"),
     page!("log-messages", "docs/", "6-reference/log-messages.md"),
     page!("dashboard", "docs/", "6-reference/dashboard.md"),
     page!("usage-reports", "docs/", "6-reference/usage-reports.md"),
     page!("compatibility", "docs/", "6-reference/compatibility.md"),
-    page!("clients", "docs/", "6-reference/clients.md"),
+    page!("migration-limits", "docs/", "6-reference/migration-limits.md"),
+    page!("helm-chart", "docs/", "6-reference/helm-chart.md"),
+    page!("helm-values", "docs/", "6-reference/helm-values.md"),
     page!("performance", "docs/", "6-reference/performance.md"),
+    page!(
+        "supported-platforms",
+        "docs/",
+        "6-reference/supported-platforms.md"
+    ),
+    page!("external-tests", "docs/", "6-reference/external-tests.md"),
     page!("glossary", "docs/", "6-reference/glossary.md"),
     page!("corner-cases", "docs/", "internals/corner-cases.md"),
     page!("backup-corner-cases", "docs/", "internals/backup-corner-cases.md"),
@@ -94,21 +96,50 @@ pub(super) static PAGES: &[Page] = &[
         "docs/",
         "internals/library-corner-cases.md"
     ),
+    page!("ctl-follow", "docs/", "internals/ctl-follow.md"),
     page!("changelog", "", "CHANGELOG.md"),
 ];
 
-/// Former paths, each with the current page name. Older members in a mixed cluster print these paths.
+/// The pages that are listed and searched. A page about a superseded command is only printed on request.
+pub(super) fn listed_pages() -> impl Iterator<Item = &'static Page> {
+    PAGES.iter().filter(|page| page.name != "ctl-follow")
+}
+
+/// Former names and paths, each with the page or section that replaces it. Older members in a mixed cluster print them.
 pub(super) const MOVED_PAGES: &[(&str, &str)] = &[
-    ("docs/1-start/choosing.md", "when-to-use"),
+    ("custom-deployment", "etcd-flags"),
+    ("membership", "architecture#automatic-membership-changes"),
+    ("overload-protection", "architecture#overload-protection"),
+    ("when-to-use", "overview#when-to-use-quorate"),
+    ("docs/1-start/choosing.md", "overview#when-to-use-quorate"),
     ("docs/1-start/exams.md", "external-tests"),
+    ("docs/1-start/external-tests.md", "external-tests"),
+    ("docs/1-start/supported-platforms.md", "supported-platforms"),
     ("docs/1-start/systems.md", "supported-platforms"),
-    ("docs/2-concepts/budget.md", "overload-protection"),
-    ("docs/2-concepts/members.md", "membership"),
+    ("docs/1-start/when-to-use.md", "overview#when-to-use-quorate"),
+    ("docs/2-concepts/budget.md", "architecture#overload-protection"),
+    (
+        "docs/2-concepts/members.md",
+        "architecture#automatic-membership-changes",
+    ),
+    (
+        "docs/2-concepts/membership.md",
+        "architecture#automatic-membership-changes",
+    ),
+    (
+        "docs/2-concepts/overload-protection.md",
+        "architecture#overload-protection",
+    ),
+    ("docs/2-concepts/storage.md", "storage"),
     ("docs/3-run/control-plane.md", "kubernetes-control-plane"),
-    ("docs/3-run/machines.md", "custom-deployment"),
+    ("docs/3-run/custom-deployment.md", "etcd-flags"),
+    ("docs/3-run/machines.md", "etcd-flags"),
     ("docs/3-run/migrating.md", "migration"),
     ("docs/3-run/recovery.md", "disaster-recovery"),
+    ("docs/3-run/tls.md", "tls"),
     ("docs/5-learn/lab.md", "laboratory"),
+    ("docs/6-reference/clients.md", "supported-platforms#clients"),
+    ("docs/6-reference/ctl-follow.md", "ctl-follow"),
     ("docs/6-reference/messages.md", "log-messages"),
     ("docs/6-reference/usage.md", "usage-reports"),
     ("docs/backups.md", "backups"),
@@ -118,29 +149,39 @@ pub(super) const MOVED_PAGES: &[(&str, &str)] = &[
     ("docs/operating.md", "disaster-recovery"),
 ];
 
-/// The section anchors that earlier releases print: page name, former anchor, current anchor.
-pub(super) const MOVED_SECTIONS: &[(&str, &str, &str)] = &[
-    ("disaster-recovery", "a-lost-majority", "quorum-loss"),
-    ("disaster-recovery", "a-lost-value", "unrecoverable-values"),
+/// The sections that earlier releases print, under the page's current name, each with the section that replaces it.
+pub(super) const MOVED_SECTIONS: &[(&str, &str)] = &[
     (
-        "disaster-recovery",
-        "no-space-is-left",
-        "disk-full-or-quota-exceeded",
+        "backups#restoring-a-cluster-manually",
+        "etcd-flags#restoring-a-cluster-manually",
     ),
     (
-        "disaster-recovery",
-        "one-member-is-lost",
-        "replacing-a-failed-member",
-    ),
-    ("disaster-recovery", "two-histories", "split-brain"),
-    (
-        "migration",
-        "if-a-lost-cluster-returns",
-        "troubleshooting-a-live-migration",
+        "disaster-recovery#a-lost-majority",
+        "disaster-recovery#quorum-loss",
     ),
     (
-        "migration",
-        "when-something-fails",
-        "troubleshooting-a-live-migration",
+        "disaster-recovery#a-lost-value",
+        "disaster-recovery#unrecoverable-values",
+    ),
+    (
+        "disaster-recovery#no-space-is-left",
+        "disaster-recovery#disk-full-or-quota-exceeded",
+    ),
+    (
+        "disaster-recovery#one-member-is-lost",
+        "disaster-recovery#replacing-a-failed-member",
+    ),
+    (
+        "disaster-recovery#restoring-a-backup",
+        "backups#restoring-a-backup",
+    ),
+    ("disaster-recovery#two-histories", "disaster-recovery#split-brain"),
+    (
+        "migration#if-a-lost-cluster-returns",
+        "migration#troubleshooting-a-live-migration",
+    ),
+    (
+        "migration#when-something-fails",
+        "migration#troubleshooting-a-live-migration",
     ),
 ];

@@ -95,14 +95,81 @@ fn references_printed_by_earlier_releases_resolve() {
 }
 
 #[test]
-fn search_prints_runnable_commands_with_heading_matches_first() {
+fn pages_of_the_previous_release_lead_to_their_subject() {
+    for (reference, subject) in [
+        ("when-to-use", "openraft"),
+        ("membership", "# Automatic membership changes"),
+        ("membership#witnesses", "# Witnesses"),
+        ("overload-protection", "# Overload protection"),
+        ("custom-deployment", "--initial-cluster"),
+        ("../3-run/custom-deployment.md", "--initial-cluster"),
+        ("storage", "data directory"),
+        ("tls", "--peer-cert-allowed-cn"),
+        ("clients", "Patroni"),
+        (
+            "ctl-follow#if-a-lost-cluster-returns",
+            "# If a lost cluster returns",
+        ),
+        ("backups#repairing-a-backup", "# Repairing a backup"),
+        (
+            "backups#restoring-a-cluster-manually",
+            "# Restoring a cluster manually",
+        ),
+    ] {
+        assert_says(docs(&[reference]), &[subject]);
+    }
+}
+
+#[test]
+fn page_of_a_superseded_command_is_neither_listed_nor_found() {
+    assert!(!docs(&[]).contains("ctl-follow"));
+    assert!(!docs(&["--search", "ctl follow"]).contains("ctl-follow"));
+}
+
+#[test]
+fn search_prints_runnable_commands() {
     let results = docs(&["--search", "Quorum  LOSS"]);
-    assert_says(&results, &["quorate docs disaster-recovery quorum-loss\n"]);
-    assert_says(results.lines().next().unwrap(), &["quorum", "loss"]);
+    assert!(
+        results.starts_with("quorate docs disaster-recovery quorum-loss\n"),
+        "{results}"
+    );
     for command in results.lines() {
         let arguments: Vec<&str> = command.split(' ').skip(2).collect();
-        assert_says(docs(&arguments).to_lowercase(), &["quorum", "loss"]);
+        assert_says(docs(&arguments).to_lowercase(), &["quorum"]);
     }
+}
+
+#[test]
+fn search_finds_a_part_of_a_word_and_a_flag() {
+    assert_says(docs(&["--search", "promethe"]), &["quorate docs monitoring"]);
+    assert_says(
+        docs(&["--search=--max-age"]),
+        &["quorate docs backups verifying-the-backup"],
+    );
+}
+
+#[test]
+fn ordinary_questions_are_answered_by_a_top_result_on_its_first_screen() {
+    const SCREEN_LINES: usize = 30;
+    let rows = include_str!("questions.txt")
+        .lines()
+        .filter(|line| !line.starts_with('#'));
+    let mut problems = Vec::new();
+    for row in rows {
+        let [question, reference, answer] = Vec::from_iter(row.split('|').map(str::trim))[..] else {
+            panic!("{row}");
+        };
+        let results = docs(&["--search", question]);
+        let best = Vec::from_iter(results.lines().take(3));
+        if !best.contains(&format!("quorate docs {reference}").as_str()) {
+            problems.push(format!("{question} finds {best:?}"));
+        }
+        let text = docs(&Vec::from_iter(reference.split(' ')));
+        if !text.lines().take(SCREEN_LINES).any(|line| line.contains(answer)) {
+            problems.push(format!("{reference} does not begin with {answer:?}"));
+        }
+    }
+    assert!(problems.is_empty(), "{problems:#?}");
 }
 
 #[test]
