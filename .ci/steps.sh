@@ -550,7 +550,7 @@ needs_kubernetes() {
     { have micromamba && tests/kubernetes/machine true; } || skip "this machine cannot run Kubernetes"
 }
 
-## Other people's tests: docs/1-start/external-tests.md
+## Other people's tests: docs/6-reference/external-tests.md
 
 # Kubernetes' own tests of its storage layer.
 step_kubernetes_exam() {
@@ -585,7 +585,7 @@ step_slow_hardware() {
     done
 }
 
-## Other systems: docs/1-start/supported-platforms.md
+## Other systems: docs/6-reference/supported-platforms.md
 
 # Members that have no IPv4 address, under load and faults.
 step_ipv6() { soak "IPv6 alone" --ipv6; }

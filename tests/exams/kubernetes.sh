@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs Kubernetes' own tests of its storage layer against Quorate. docs/1-start/external-tests.md explains them.
+# Runs Kubernetes' own tests of its storage layer against Quorate. docs/6-reference/external-tests.md explains them.
 #
 #   tests/exams/kubernetes.sh QUORATE FOLDER
 #

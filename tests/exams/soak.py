@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs three managed members under load, faults and mistakes, and has Porcupine judge what the clients have seen.
 
-docs/1-start/external-tests.md explains it. It needs root, iproute2, and the packages in tests/e2e/requirements.txt. It runs in namespaces
+docs/6-reference/external-tests.md explains it. It needs root, iproute2, and the packages in tests/e2e/requirements.txt. It runs in namespaces
 of its own, and keeps its files under $TMPDIR.
 """
 

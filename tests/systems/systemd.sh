@@ -33,7 +33,7 @@ upgrades() {
     rm -r /var/lib/quorate && deluser --quiet quorate
 }
 
-# Follows "Rolling back the Debian package" in docs/3-run/upgrading.md, and then upgrades again.
+# Follows the changelog's rollback steps, and then upgrades again.
 rolls_back() {
     ctl put key upgraded >/dev/null
     systemctl stop quorate
