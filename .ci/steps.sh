@@ -59,7 +59,7 @@ crates_with_features() { cargo tree --edges "$1" --prefix none --format '{p} {f}
 # Shell, Python, JavaScript and workflow files pass their linters, except the files in .ci/lint-exempt.txt.
 step_scripts() {
     needs shellcheck && check "shell" lint shell shellcheck -x
-    needs_python lints ruff==0.17.8 mypy==2.5.0 -r tests/requirements.txt && {
+    needs_python lints ruff==0.17.8 mypy==2.5.0 types-pexpect==4.9.0.20261226 -r tests/requirements.txt && {
         check "lints of Python" lint python "$venv/bin/ruff" check --no-cache
         check "types of Python" lint typed-python "$venv/bin/mypy" --cache-dir "$scratch/mypy" --scripts-are-modules
     }
@@ -263,6 +263,33 @@ step_recover_all() {
     needs openssl etcdctl:etcd-client etcd:etcd-server && step_build_releases && build_release || return
     scenarios "all recovery scenarios" 1800 tests/recovery -m "not heavy" -n 4 \
         --old-quorate="$scratch/${releases[3]}/quorate"
+}
+
+# Five fixed sequences of operations and accidents, one on each kind of deployment.
+step_sequences() { sequences 69 5; }
+
+# 100 sequences that are drawn anew for each run, also beside the previous release.
+step_fresh_sequences() {
+    # Only a whole block of seeds is certain to cover every combination.
+    local seed=$(($(fresh_seed) / 100 * 100))
+    echo "to repeat this step, run: FRESH_SEED=$seed .ci/run fresh-sequences"
+    step_build_releases && sequences "$seed" 100 --old-quorate="$scratch/${releases[-1]}/quorate"
+}
+
+# sequences FIRST SEEDS [PYTEST-ARGUMENT...]
+sequences() {
+    needs_namespaces && needs ip:iproute2 openssl faketime etcdctl:etcd-client etcd:etcd-server || return
+    build_release && cargo build --quiet --example tally || return
+    # With more at once, two cores would spend their time on the members' timers.
+    scenarios "sequences from seed $1" 14400 tests/sequences -n 6 --seed="$1" --seeds="$2" \
+        --application="$target/debug/examples/tally" "${@:3}"
+}
+
+# The commands of the guides work in reading order, including the client examples and an upgrade from the previous release.
+step_guides() {
+    needs_namespaces && needs ip:iproute2 curl jq protoc:protobuf-compiler && needs_go_client || return
+    step_build_releases && build_release || return
+    scenarios "the guides" 3600 tests/docs --old-quorate="$scratch/${releases[-1]}/quorate"
 }
 
 # Backups go from etcd to Quorate and back, and so does a running cluster.
@@ -668,16 +695,6 @@ step_many_seeds() {
     simulate recovery 20000
     simulate backup 50000
     simulate startup 50000
-}
-
-# 100 fresh sequences of operations and accidents on real clusters, also beside the previous release.
-step_sequences() {
-    needs_namespaces && needs ip:iproute2 openssl faketime etcdctl:etcd-client etcd:etcd-server || return
-    step_build_releases && build_release && cargo build --quiet --example tally || return
-    # Only a whole block of seeds is certain to cover every combination.
-    local seed=$(($(fresh_seed) / 100 * 100))
-    scenarios "sequences from seed $seed" 14400 tests/sequences -n 6 --seed="$seed" --seeds=100 \
-        --application="$target/debug/examples/tally" --old-quorate="$scratch/${releases[-1]}/quorate"
 }
 
 # A lone member serves again after each of a few hundred flipped bits.

@@ -85,15 +85,6 @@ def test_cluster_halts_until_two_lost_volumes_return(
     scenario.wait_until_healed(ids, [])
 
 
-def test_two_of_five_members_are_replaced_at_once(scenario: Scenario) -> None:
-    nodes, ids = scenario.bootstrap("abcde")
-
-    for node in nodes[:2]:
-        node.destroy()
-    scenario.start(nodes[:2], 0.5)
-    scenario.wait_until_healed(ids, nodes[:2])
-
-
 @pytest.mark.parametrize("evidence", ["flag", "corrupt_directory"])
 def test_losing_all_volumes_does_not_bootstrap_empty_cluster(scenario: Scenario, evidence: str) -> None:
     """Either `--initial-cluster-state existing` or a single corrupt directory prevents the bootstrap."""
@@ -264,29 +255,6 @@ def test_replacement_survives_partition_or_freeze(
     relays.cut(None)
     target.send(signal.SIGCONT)
     scenario.wait_until_healed(ids, [victim])
-
-
-def test_cluster_grows_and_shrinks(scenario: Scenario, cluster: Cluster, writer: Writer, rng: random.Random) -> None:
-    """The cluster grows from three members to five, shrinks to any three or one of them, and ends with three."""
-    nodes, ids = scenario.bootstrap()
-
-    added = scenario.add("de")
-    cluster.write_file(nodes + added)
-    scenario.start(added, 0.5)
-    ids = scenario.wait_until_healed(ids, [])
-    writer.progress()
-    staying = rng.sample(nodes + added, rng.choice([1, 3]))
-    cluster.write_file(staying)
-    for node in nodes + added:
-        if node not in staying:
-            cluster.wait(f"{node.name} to exit", node.has_exited)
-    ids = scenario.wait_until_healed(ids, [])
-    if len(staying) == 1:
-        writer.progress()
-        added = scenario.add("fg")
-        cluster.write_file(staying + added)
-        scenario.start(added, 0.5)
-        scenario.wait_until_healed(ids, [])
 
 
 def test_recover_line_restores_service_after_quorum_loss(

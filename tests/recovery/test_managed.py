@@ -63,16 +63,6 @@ def test_backup_is_preferred_to_older_survivor(deployment: Deployment) -> None:
     deployment.verify()
 
 
-@pytest.mark.parametrize("names", ["a", "abc"])
-def test_total_loss_is_recovered_from_backup(deployment: Deployment, names: str) -> None:
-    nodes = deployment.bootstrap(names, backup=True)
-    lose_disks(deployment, *nodes)
-
-    deployment.expect_new_cluster()
-    deployment.recover(nodes[-1], "--yes")
-    deployment.verify()
-
-
 def test_total_loss_is_recovered_from_newest_file(deployment: Deployment) -> None:
     a, b, c = deployment.bootstrap()
     older = save_snapshot(deployment, a, "older.db")

@@ -6,17 +6,6 @@ import pytest
 from secure_cluster import SecureCluster, client_of, member_line, put_request
 
 
-def test_member_is_added_by_editing_the_cluster_file(secure: SecureCluster) -> None:
-    _, _, c = secure.bootstrap()
-    secure.start_load()
-    d = secure.add("d")
-    secure.listed.append(d)
-    secure.connect_as(secure.admin)
-    edit(secure, member_line(c), f"{member_line(c)}\n{member_line(d)}")
-    secure.start(d)
-    secure.verify()
-
-
 @pytest.mark.parametrize("names", ["a", "abc"])
 def test_moved_member_keeps_its_id(secure: SecureCluster, names: str) -> None:
     moved = secure.bootstrap(names)[-1]
@@ -28,17 +17,6 @@ def test_moved_member_keeps_its_id(secure: SecureCluster, names: str) -> None:
     edit(secure, old_line, member_line(moved))
     secure.start(moved)
     assert secure.settle() == ids
-    secure.verify()
-
-
-def test_member_with_empty_data_directory_rejoins(secure: SecureCluster) -> None:
-    secure.bootstrap()
-    ids = secure.settle()
-    secure.start_load()
-    leader = secure.leader()
-    leader.destroy()
-    secure.start(leader)
-    secure.settle(gone=[ids[leader.name]])
     secure.verify()
 
 
