@@ -11,7 +11,7 @@ const QUERIES = {
   "split brain": ["disaster-recovery"],
   "point-in-time recovery": ["backups"],
   "rolling upgrade": ["upgrading"],
-  "certificate rotation": ["tls"],
+  "revoking credentials": ["security"],
   "disk full": ["troubleshooting", "disaster-recovery"],
   "high latency": ["troubleshooting"],
 };

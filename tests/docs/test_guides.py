@@ -119,7 +119,7 @@ def test_guides(pytestconfig, binary, workdir, offline_packages):
             if section in BEFORE:
                 reader.follow(HEALTHY)
                 reader.run(BEFORE[section])
-            if section == "Upgrading":
+            if section == "Rolling upgrade":
                 if previous := pytestconfig.getoption("--old-quorate"):
                     roll_back(reader, commands, previous)
                 reader.run(f"cp {binary} quorate.deb")
@@ -130,7 +130,7 @@ def test_guides(pytestconfig, binary, workdir, offline_packages):
 
 
 def test_every_assumption_belongs_to_a_section():
-    assert {*BEFORE, *AFTER, "Upgrading"} <= {section for _, section in sections()}
+    assert {*BEFORE, *AFTER, "Rolling upgrade"} <= {section for _, section in sections()}
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ use super::pages::{Page, listed_pages};
 use super::sections::{Section, sections};
 use rust_stemmers::{Algorithm, Stemmer};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 /// A section with the weighted number of occurrences of each stem.
 struct Document {
@@ -74,6 +75,13 @@ impl Document {
         if normalize(self.section.own_text).contains(phrase) {
             score += PHRASE_BONUS;
         }
+        // The best answer is a section whose whole heading is the subject of the query.
+        if terms(self.section.title)
+            .iter()
+            .all(|term| rarities.contains_key(term))
+        {
+            score *= SUBJECT_WEIGHT;
+        }
         score
     }
 }
@@ -92,10 +100,10 @@ fn weight(page: &Page) -> f64 {
     }
 }
 
-/// The stems of the query, without the words that only make it a question.
-fn terms(query: &str) -> BTreeSet<String> {
-    let ignored = BTreeSet::from_iter(stems(STOP_WORDS));
-    stems(query).filter(|stem| !ignored.contains(stem)).collect()
+/// The stems of a query or heading, without the words that say nothing about its subject.
+fn terms(text: &str) -> BTreeSet<String> {
+    static IGNORED: LazyLock<BTreeSet<String>> = LazyLock::new(|| stems(STOP_WORDS).collect());
+    stems(text).filter(|stem| !IGNORED.contains(stem)).collect()
 }
 
 fn stems(text: &str) -> impl Iterator<Item = String> {
@@ -119,7 +127,8 @@ const MAX_RESULTS: usize = 10;
 const SATURATION: f64 = 1.2;
 const LENGTH_EFFECT: f64 = 0.75;
 const HEADING_WEIGHT: f64 = 5.0;
-const PHRASE_BONUS: f64 = 1.0;
+const SUBJECT_WEIGHT: f64 = 1.5;
+const PHRASE_BONUS: f64 = 0.5;
 const OTHER_PAGE_WEIGHT: f64 = 0.75;
 const STOP_WORDS: &str = "a an and are be by can do does for from how i in is it much must my of on or should that the \
     them to what when where which why with";
