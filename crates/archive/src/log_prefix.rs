@@ -9,16 +9,19 @@
 //!
 //! - The checksums describe this cluster's log, and say nothing about the backup. By the Log Matching Property (thesis
 //!   §3.5), two members that have an entry with the same index and term have the same entries before it.
-//! - A witness neither asks nor answers, because its entries lack their commands.
+//! - An answer counts only between a leader and its follower. After a rollback of the majority, a member that refuses
+//!   to follow can have another history with the same indexes and terms.
+//! - A member does not answer with entries that lack their commands, as those of a witness do.
 //!
 //! Nothing is stored, so a member asks again after a restart.
 
 use quorate_node::health::{EntryChecksums, Verdict};
 use quorate_node::storage::LogReader;
-use quorate_raft::{EntryId, Index, MemberKind, Status};
+use quorate_raft::{EntryId, Index, MemberKind, NodeId, Payload, Status};
 
 use crate::error::ArchiveError;
-use crate::recent::{read, read_recent};
+use crate::objects::Recent;
+use crate::recent::read_newest_first;
 
 /// One member's questions and answers.
 #[derive(Debug, Default)]
@@ -36,34 +39,46 @@ pub(crate) struct LogPrefix {
 impl LogPrefix {
     /// Reads the members' latest reports. The backup needs the entries after `needs_after`.
     pub(crate) fn observe(&mut self, verdict: &Verdict, status: &Status, needs_after: Index) {
-        if status.configuration.kind(status.id) == MemberKind::Witness {
-            *self = Self::default();
-            return;
-        }
-
-        let reports = verdict.members.values().map(|member| &member.backup);
-        let answers = reports.clone().filter_map(|report| report.checksums);
+        let answers = verdict
+            .members
+            .iter()
+            .filter(|(node, _)| shares_log_prefix(status, **node))
+            .filter_map(|(_, member)| member.backup.checksums);
         self.known = answers
             .chain(self.known)
             .filter(|checksums| checksums.last == status.base)
             .max_by_key(|checksums| checksums.newest_first().count());
 
-        let lacks_entries = status.base.index > needs_after;
+        let stores_data = status.configuration.kind(status.id) != MemberKind::Witness;
+        let lacks_entries = stores_data && status.base.index > needs_after;
         self.wanted = (lacks_entries && self.known.is_none()).then_some(status.base);
-        self.questions = reports
-            .filter_map(|report| report.wanted_checksums)
+        self.questions = verdict
+            .members
+            .values()
+            .filter_map(|member| member.backup.wanted_checksums)
             .filter(|id| id.index > status.base.index)
             .collect();
     }
 }
 
+/// Whether Raft has found that `peer` has the same log as this member, at least up to the start of the local log.
+fn shares_log_prefix(status: &Status, peer: NodeId) -> bool {
+    let is_followed = status.leader == Some(peer) && status.refuses.is_none();
+    let follower = status.progress.get(&peer);
+    is_followed || follower.is_some_and(|follower| follower.match_index >= status.base.index)
+}
+
 /// Answers the first question about an entry that is in the local log.
 pub(crate) fn answer(log: &LogReader, questions: &[EntryId]) -> Result<Option<EntryChecksums>, ArchiveError> {
     for &last in questions {
-        let has_entry = read(log, last.index, last.index, 0)?.is_some_and(|entries| entries[0].id == last);
-        if has_entry {
-            let recent = read_recent(log, last.index, None)?;
-            return Ok(Some(EntryChecksums::new(last, recent.sums())));
+        let entries = read_newest_first(log, last.index)?;
+        let has_entry = entries.first().is_some_and(|entry| entry.id == last);
+        let has_commands = !entries
+            .iter()
+            .any(|entry| matches!(entry.payload, Payload::Stripped));
+        if has_entry && has_commands {
+            let sums = Vec::from_iter(entries.iter().map(Recent::checksum));
+            return Ok(Some(EntryChecksums::new(last, &sums)));
         }
     }
     Ok(None)

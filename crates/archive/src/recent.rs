@@ -14,22 +14,28 @@ pub(crate) fn read_recent(
     last: Index,
     prefix: Option<EntryChecksums>,
 ) -> Result<Recent, ArchiveError> {
-    let mut sums = Vec::new();
-    for index in (1..=last.0).rev().take(COMPARED_ENTRIES).map(Index) {
-        if let Some(entries) = read(log, index, index, 0)? {
-            sums.extend(entries.iter().map(Recent::checksum));
-            continue;
-        }
-        // If the log has been compacted beyond the prefix, a match would let a leader choose a lineage for which it
-        // lacks the next entry.
-        if let Some(prefix) = prefix.filter(|prefix| prefix.last.index == index)
-            && read(log, index.next(), index.next(), 0)?.is_some()
-        {
-            sums.extend(prefix.newest_first());
-        }
-        break;
+    let mut sums = Vec::from_iter(read_newest_first(log, last)?.iter().map(Recent::checksum));
+    let before_log = Index(last.0 - sums.len() as u64);
+    // If the log has been compacted beyond the prefix, a match would let a leader choose a lineage for which it lacks
+    // the next entry.
+    if let Some(prefix) = prefix.filter(|prefix| prefix.last.index == before_log)
+        && read(log, before_log.next(), before_log.next(), 0)?.is_some()
+    {
+        sums.extend(prefix.newest_first());
     }
     Ok(Recent::of(sums))
+}
+
+/// Reads as many of the compared entries that end at `last` as the log has.
+pub(crate) fn read_newest_first(log: &LogReader, last: Index) -> Result<Vec<Entry>, ArchiveError> {
+    let mut entries = Vec::new();
+    for index in (1..=last.0).rev().take(COMPARED_ENTRIES).map(Index) {
+        let Some(found) = read(log, index, index, 0)? else {
+            break;
+        };
+        entries.extend(found);
+    }
+    Ok(entries)
 }
 
 /// Reads at least one entry, starting at `from`. Returns `None` if the log does not have that entry.

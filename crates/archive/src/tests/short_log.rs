@@ -50,6 +50,14 @@ fn peer_with_another_term_at_that_index_does_not_answer() {
     assert_eq!(answer_of_peer(question, OWN), None);
 }
 
+#[test]
+fn entries_without_their_commands_are_no_answer() {
+    let mut log = entries(Index(5), OWN);
+    log[2].payload = Payload::Stripped;
+    let answer = log_prefix::answer(&storage_with(log).reader(), &[id(Index(5))]);
+    assert_eq!(answer, Ok(None));
+}
+
 /// Returns a backup whose last entries have the command [`OWN`], and the index at which it ends.
 fn backup_with_known_entries() -> (TestBackup, Index) {
     let backup = TestBackup::load();
