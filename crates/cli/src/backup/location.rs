@@ -5,6 +5,8 @@ use crate::selection;
 use anyhow::Context;
 use quorate_ctl::cluster_file::ClusterFile;
 use quorate_server::archive::{ArchiveConfig, ArchiveError};
+use std::env;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 /// A backup's URL, and the key file or cluster file that decrypts it.
@@ -20,10 +22,17 @@ impl Location {
         key_file: Option<&Path>,
         cluster_file: Option<&Path>,
     ) -> anyhow::Result<Self> {
+        // A flag overrides variables, which may name the backup of another cluster.
+        let flag = cluster_file.filter(|path| !selection::is_cluster_file_variable(path));
+        let is_overridden = |variable: &str, value: &OsStr| {
+            flag.is_some() && env::var_os(variable).is_some_and(|set| set == value)
+        };
+        let url = url.filter(|url| !is_overridden("QUORATE_BACKUP_URL", url.as_ref()));
+        let key_file = key_file.filter(|path| !is_overridden("QUORATE_BACKUP_KEY_FILE", path.as_ref()));
+
         let Some(url) = url else {
             return Self::of_cluster_file(cluster_file, key_file);
         };
-        let flag = cluster_file.filter(|path| !selection::is_cluster_file_variable(path));
         let key_file = key_file.or(flag).map(Path::to_owned);
         Ok(Self {
             url: url.to_owned(),
@@ -41,20 +50,26 @@ impl Location {
         }
         let url = file.settings.backup_url.with_context(|| {
             format!(
-                "{} has no backup-url; set it (see `quorate docs backups`), or pass the backup's URL",
+                "{} has no backup-url; if the members' flags configure a backup, pass its URL and --key-file. To enable \
+                 a backup, see `quorate docs backups`",
                 path.display()
             )
         })?;
 
-        if path == Path::new(crate::install::CLUSTER_FILE)
-            && let Some(service) = ServiceEnvironment::read()
-        {
-            service.adopt_object_store_variables()?;
-        }
         Ok(Self {
             url,
             key_file: Some(key_file.map_or(path, Path::to_owned)),
         })
+    }
+
+    /// If this is the backup of the local service, restarts the command with that service's object store credentials.
+    pub(super) fn adopt_service_credentials(&self) -> anyhow::Result<()> {
+        if names_backup(Path::new(crate::install::CLUSTER_FILE), &self.url)
+            && let Some(service) = ServiceEnvironment::read()
+        {
+            service.adopt_object_store_variables()?;
+        }
+        Ok(())
     }
 
     pub(super) fn archive(&self) -> Result<ArchiveConfig, ArchiveError> {
@@ -64,9 +79,17 @@ impl Location {
 
 /// The cluster file at hand, if `url` is its backup. Its key would make an unrelated, unencrypted backup unreadable.
 fn cluster_file_that_names(url: &str) -> Option<PathBuf> {
-    // A pipe can be read only once.
-    let path = selection::cluster_file_path(selection::named_cluster_file().as_deref())
-        .filter(|path| path.is_file())?;
-    let own_url = ClusterFile::read(&path).ok()?.settings.backup_url?;
-    (own_url.trim_end_matches('/') == url.trim_end_matches('/')).then_some(path)
+    selection::cluster_file_path(selection::named_cluster_file().as_deref())
+        .filter(|path| names_backup(path, url))
+}
+
+fn names_backup(cluster_file: &Path, url: &str) -> bool {
+    // Reading a pipe would consume it.
+    if !cluster_file.is_file() {
+        return false;
+    }
+    let own_url = ClusterFile::read(cluster_file)
+        .ok()
+        .and_then(|file| file.settings.backup_url);
+    own_url.is_some_and(|own_url| own_url.trim_end_matches('/') == url.trim_end_matches('/'))
 }

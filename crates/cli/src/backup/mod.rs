@@ -25,9 +25,9 @@ Examples:
   quorate backup list s3://bucket/prefix --key-file backup.key
 
 The cluster file supplies the backup's location and key. Object storage
-credentials are read from environment variables such as AWS_ACCESS_KEY_ID, and
-on a member's machine also from /etc/default/quorate. To restore a cluster, use
-`quorate recover`. For details, see `quorate docs backups`.")]
+credentials are read from environment variables such as AWS_ACCESS_KEY_ID. For
+the backup of the local service, they are also read from /etc/default/quorate.
+To restore a cluster, use `quorate recover` (see `quorate docs backups`).")]
 pub(crate) struct Options {
     #[command(subcommand)]
     action: Action,
@@ -150,10 +150,12 @@ fn temporary_scratch() -> anyhow::Result<Scratch> {
 
 impl Source {
     fn location(&self) -> anyhow::Result<Location> {
-        Location::find(
+        let location = Location::find(
             self.url.as_deref(),
             self.key_file.as_deref(),
             self.cluster_file.as_deref(),
-        )
+        )?;
+        location.adopt_service_credentials()?;
+        Ok(location)
     }
 }
