@@ -10,6 +10,7 @@ HEADING_OR_BLOCK = re.compile(
     r"^#+ (?P<title>[^\n]+)|Save this as `(?P<file>[^`]+)`|^ *```(?P<language>\w*)\n(?P<code>.*?)^ *```$",
     re.MULTILINE | re.DOTALL,
 )
+NOT_COMMANDS = ("text", "ini", "yaml", "promql")
 # A command continues after a backslash.
 PROMPT = re.compile(r"^\$ ((?:.*\\\n)*.*)\n", re.MULTILINE)
 
@@ -48,3 +49,5 @@ def commands_of(page: Path) -> Iterator[Command]:
             _, *parts = PROMPT.split(code)
             for command, output in zip(parts[::2], parts[1::2], strict=True):
                 yield Command(section, command, output)
+        elif match["language"] not in NOT_COMMANDS:
+            raise ValueError(f"{page}: {section}: no test runs a block in the language {match['language']!r}")

@@ -26,14 +26,16 @@ create_site() {
 # create_machine ADDRESS
 create_machine() {
     local root=$SITE/machines/$1
-    mkdir -p "$root"/{bin,etc/default,home,lib,run}
+    mkdir -p "$root"/{bin,etc/default,home,lib,run,user-bin}
     cp -a /etc/{passwd,group,hosts,nsswitch.conf,pam.d,security,login.defs,alternatives,ld.so.cache} "$root/etc"
     sed -i '/^quorate:/d' "$root"/etc/{passwd,group}
     echo "quorate:*:$service_user:$service_user::/var/lib/quorate:/usr/sbin/nologin" >>"$root/etc/passwd"
     echo "quorate:x:$service_user:" >>"$root/etc/group"
 
     ln "$SITE/bin/quorate" "$root/bin/quorate"
-    stand_in "$root/bin/sudo" 'exec "$@"'
+    # Only `sudo` finds the programs that need root.
+    stand_in "$root/user-bin/sudo" "PATH='$root/bin:/usr/sbin:/usr/bin:/sbin:/bin' exec \"\$@\""
+    ln -s /bin/rm "$root/user-bin"
     stand_in "$root/bin/journalctl" 'cat /run/log'
     stand_in "$root/bin/systemctl" "exec '$PYTHON' -I '$sources/systemctl.py' \"\$@\""
     # A package is just a binary.
@@ -55,13 +57,25 @@ stand_in() {
 
 # ssh [-t] ADDRESS COMMAND...
 ssh() {
-    [ "$1" != -t ] || shift
+    if [ "$1" = -t ]; then
+        run_on "${@:2}"
+    elif [ -t 0 ]; then
+        run_on "$@" </dev/null
+    else
+        run_on "$@"
+    fi
+}
+
+# run_on ADDRESS COMMAND...
+run_on() {
     local root
     root=$(realpath -e "$SITE/machines/$1") || return
     # shellcheck disable=SC2016  # the inner shell expands them
-    ip netns exec "${root##*/}" env -i --chdir="$root/home" PATH="$root/bin:/usr/sbin:/usr/bin:/sbin:/bin" sh -c \
-        'mount --bind "$0/etc" /etc && mount --bind "$0/lib" /var/lib && mount --bind "$0/run" /run && exec sh -c "$1"' \
-        "$root" "${*:2}"
+    ip netns exec "${root##*/}" env -i --chdir="$root/home" /bin/sh -ec '
+        mount --bind "$0/etc" /etc
+        mount --bind "$0/lib" /var/lib
+        mount --bind "$0/run" /run
+        PATH=$0/user-bin exec /bin/sh -c "$1"' "$root" "${*:2}"
 }
 
 # scp FILE... ADDRESS:
@@ -82,12 +96,12 @@ change_address() {
 # crash ADDRESS...
 crash() {
     local address
-    for address; do ssh "$address" systemctl kill quorate || return; done
+    for address; do ssh "$address" sudo systemctl kill quorate || return; done
 }
 
 # replace_machines ADDRESS...: afterward, they have only the package.
 replace_machines() {
     local address
     crash "$@" || return
-    for address; do ssh "$address" rm -rf /var/lib/quorate /etc/quorate /etc/default/quorate || return; done
+    for address; do ssh "$address" sudo rm -rf /var/lib/quorate /etc/quorate /etc/default/quorate || return; done
 }

@@ -26,8 +26,10 @@ PAUSE = "sleep 3"
 # The situation that a section assumes.
 BEFORE = {
     "Changing an address": "change_address 10.0.0.4 10.0.0.5",
+    "Rotating the secret": "cp -r app app-before && quorate ctl --credentials app-before/credentials.conf get /app/x",
     "Restoring a backup": "await_backup && replace_machines 10.0.0.{1,2,3}",
     "Point-in-time recovery": f"await_backup && {PAUSE} && mark=$(now) && {PAUSE} && quorate ctl put mistake yes",
+    "Restoring a snapshot": "quorate ctl put mistake yes",
     "Undoing accidental changes": f"""
         quorate ctl put config/db db1.internal && quorate ctl put config/pool 20
         {PAUSE} && mark=$(now) && {PAUSE} && make_mistakes""",
@@ -42,9 +44,10 @@ BEFORE = {
 AFTER = {
     "Connecting with curl": ("quorate ctl get /app/language --print-value-only", "curl\n"),
     "Revoking credentials": ("! quorate ctl --credentials reports/credentials.conf get /app/language", "…\n"),
+    "Rotating the secret": ("! quorate ctl --credentials app-before/credentials.conf get /app/x", "…\n"),
     "Point-in-time recovery": ("quorate status >/dev/null && quorate ctl get mistake", ""),
     "Rehearsing a recovery": ("quorate status", "Healthy: …\n"),
-    "Saving a snapshot": ("quorate status >/dev/null && quorate ctl get greeting", "greeting\nhello\n"),
+    "Restoring a snapshot": ("quorate status >/dev/null && quorate ctl get mistake", ""),
     "Undoing accidental changes": ("quorate ctl get --prefix config/ --print-value-only", "db1.internal\n20\n"),
     "Restoring keys from a backup": ("quorate ctl get --prefix config/ --print-value-only", "db1.internal\n20\n"),
     "Switching over": ("quorate status | awk '$2 == \"standby\" { print $1 }'", "s\n"),

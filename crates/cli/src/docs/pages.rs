@@ -66,7 +66,7 @@ pub(super) static PAGES: &[Page] = &[
     page!("status", "docs/", "6-reference/status.md"),
     page!("command-recover", "docs/", "6-reference/recover.md"),
     page!("backup-reference", "docs/", "6-reference/backup.md"),
-    page!("command-undo", "docs/", "6-reference/undo.md"),
+    page!("ctl-undo", "docs/", "6-reference/ctl-undo.md"),
     page!("exit-codes", "docs/", "6-reference/exit-codes.md"),
     page!("tls", "docs/", "6-reference/tls.md"),
     page!("audit-log", "docs/", "6-reference/audit-log.md"),
