@@ -69,8 +69,8 @@ class Reader:
         self.shell.sendline(str(self.script))
         self.shell.expect_exact("<begin>\r\n")
         output = ""
-        while (result := self.shell.expect_exact(["<end 0>", "<end 1>", "[y/N] "])) == 2:
-            output += f"{self.shell.before}[y/N] "
+        while (result := self.shell.expect_exact(["<end 0>", "<end 1>", "[y/N]"])) == 2:
+            output += f"{self.shell.before}[y/N]"
             self.shell.sendline("y")
         lines = f"{output}{self.shell.before}".replace("\r\n", "\n").splitlines()
         lines = [line.rstrip() for line in lines if not JOB_NOTICE.match(line)]

@@ -38,6 +38,7 @@ BEFORE = {
         quorate ctl compaction "$(quorate ctl get any -w json | jq .header.revision)" """,
     "Replacing a failed member": "replace_machines 10.0.0.2",
     "Quorum loss": "replace_machines 10.0.0.{1,2}",
+    "Disk full or quota exceeded": "quorate ctl put unneeded value && quorate ctl del unneeded",
     "Failing over": "await_backup && crash 10.0.0.{1,2,3}",
 }
 # What a section promises, beyond the output that it shows.
