@@ -4,6 +4,8 @@ use crate::local_member::service::ServiceEnvironment;
 use crate::selection;
 use anyhow::Context;
 use quorate_ctl::cluster_file::ClusterFile;
+use quorate_ctl::endpoint::without_user;
+use quorate_ctl::output;
 use quorate_server::archive::{ArchiveConfig, ArchiveError};
 use std::env;
 use std::ffi::OsStr;
@@ -13,6 +15,8 @@ use std::path::{Path, PathBuf};
 pub(super) struct Location {
     url: String,
     pub(super) key_file: Option<PathBuf>,
+    /// The cluster file that has supplied the URL.
+    source: Option<PathBuf>,
 }
 
 impl Location {
@@ -37,6 +41,7 @@ impl Location {
         Ok(Self {
             url: url.to_owned(),
             key_file: key_file.or_else(|| cluster_file_that_names(url)),
+            source: None,
         })
     }
 
@@ -58,7 +63,8 @@ impl Location {
 
         Ok(Self {
             url,
-            key_file: Some(key_file.map_or(path, Path::to_owned)),
+            key_file: Some(key_file.unwrap_or(&path).to_owned()),
+            source: Some(path),
         })
     }
 
@@ -70,6 +76,14 @@ impl Location {
             service.adopt_object_store_variables()?;
         }
         Ok(())
+    }
+
+    /// Says which backup the command uses, unless the user has named it.
+    pub(super) fn announce(&self) {
+        if let Some(source) = &self.source {
+            let url = without_user(&self.url);
+            output::print_error(&format!("using the backup {url} from {}", source.display()));
+        }
     }
 
     pub(super) fn archive(&self) -> Result<ArchiveConfig, ArchiveError> {

@@ -156,6 +156,7 @@ impl Source {
             self.cluster_file.as_deref(),
         )?;
         location.adopt_service_credentials()?;
+        location.announce();
         Ok(location)
     }
 }

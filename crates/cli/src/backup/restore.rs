@@ -82,7 +82,7 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
         let key = location.key_file.and_then(|key| key.canonicalize().ok());
         ensure!(
             key.is_none() || key != file.canonicalize().ok(),
-            "--file would overwrite the backup key file; choose a different output path"
+            "--file would overwrite the backup key file or cluster file; choose a different output path"
         );
         return output::print(
             &interruptible(move |stop| save(&archive, goal, access.as_ref(), &file, output, stop)).await?,

@@ -187,6 +187,15 @@ pub(crate) struct TemporaryFile {
     removal: Option<RemovalOnSignal>,
 }
 
+/// Whether `path` is a text file such as a cluster file or a private key. A snapshot is never valid text.
+fn holds_secret(path: &Path) -> bool {
+    const MAX_TEXT_BYTES: u64 = 1 << 20;
+    let is_small_file = path
+        .metadata()
+        .is_ok_and(|file| file.is_file() && file.len() <= MAX_TEXT_BYTES);
+    is_small_file && std::fs::read_to_string(path).is_ok_and(|text| quorate_tls::contains_key_material(&text))
+}
+
 impl TemporaryFile {
     /// Opens the temporary file, and empties it if an earlier attempt has left one.
     ///
@@ -200,6 +209,11 @@ impl TemporaryFile {
         ensure!(
             !target.is_dir(),
             "{} is a directory; specify a file path for the snapshot",
+            target.display()
+        );
+        ensure!(
+            !holds_secret(target),
+            "{} contains a key or a cluster secret, which may be the only copy; choose another path for the snapshot",
             target.display()
         );
         let mut options = OpenOptions::new();

@@ -4,6 +4,7 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a failed test says where")]
 
+mod backup_selection;
 mod bad_bits;
 mod bad_input;
 mod bench;
