@@ -66,7 +66,7 @@ pub(crate) enum Command {
     Start(Box<start::Options>),
     /// Show the health of the cluster, and the next step for each problem
     Status(Box<crate::status::Options>),
-    /// List the members, or replace one in a cluster without a cluster file
+    /// List the members, or replace a member that uses etcd's flags
     Member(member::Options),
     /// Issue, list and revoke client credentials
     Credentials(Box<credentials::Options>),

@@ -110,7 +110,14 @@ fn stems(text: &str) -> impl Iterator<Item = String> {
     let stemmer = Stemmer::create(Algorithm::English);
     text.split(|character: char| !character.is_alphanumeric())
         .filter(|word| !word.is_empty())
-        .map(move |word| stemmer.stem(&word.to_lowercase()).into_owned())
+        .map(move |word| {
+            let mut stem = stemmer.stem(&word.to_lowercase()).into_owned();
+            // The stemmer reduces "adding" to "ad", but leaves "add" unchanged.
+            if stem.ends_with("dd") {
+                stem.pop();
+            }
+            stem
+        })
 }
 
 /// Lowercases `text` and collapses its whitespace, so that a phrase matches across a line break.
