@@ -10,7 +10,7 @@ import pytest
 from drawing import BLOCK, applicable, covered, draw, generate
 from installation import Programs
 from layouts import LAYOUTS
-from sequence import Sequence, run, shorten
+from sequence import Outcome, Sequence, run, shorten
 
 pytestmark = [
     pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root"),
@@ -47,3 +47,15 @@ def test_sequence(pytestconfig, programs, seed, record_property):
 def test_a_block_of_seeds_covers_every_combination():
     sequences = itertools.islice(generate(random.Random(1), LAYOUTS, 10), BLOCK)
     assert applicable(LAYOUTS) == set().union(*map(covered, sequences))
+
+
+def test_shortening_keeps_only_the_steps_that_cause_the_failure(monkeypatch):
+    def run_without_cluster(sequence, _programs):
+        names = [name for name, _ in sequence.steps]
+        if "upgrade" not in names:
+            return Outcome(sequence)
+        return Outcome(sequence, "writes were lost: 3" if "drill" in names else "another property: 1")
+
+    monkeypatch.setattr("sequence.run", run_without_cluster)
+    failed = run_without_cluster(Sequence.parse("flags,3 partition:1 drill:2 crash_all:3 upgrade:4"), None)
+    assert str(shorten(failed, None).sequence) == "flags,3 drill:2 upgrade:4"
