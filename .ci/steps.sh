@@ -724,7 +724,7 @@ step_switches() {
 
 # A real Kubernetes with 1 GB of Secrets, an undo, kubeadm and the Helm chart. It needs root and control groups of version 1.
 step_kubernetes() {
-    # Without S3, only the chart scenarios are skipped. The kubeadm migrations need etcd and etcdutl 3.5 on the path.
+    # Without S3, only the chart scenarios are skipped. The kubeadm migrations need etcd and etcdutl 3.5.11 or later.
     needs_s3
     build_release || return
     # Without the previous release, only the upgrade scenarios are skipped.

@@ -1,6 +1,6 @@
 """Executes the manual's procedures for a kubeadm control plane on one node, whose static pods run under a real kubelet.
 
-The migration scenarios require etcd and etcdutl 3.5 or later on PATH.
+The migration scenarios require etcd and etcdutl on PATH, in version 3.5.11 or later, which has /livez.
 """
 
 import re
