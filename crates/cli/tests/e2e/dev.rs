@@ -33,12 +33,16 @@ async fn dev_says_what_to_type_next() -> anyhow::Result<()> {
     let text = greeting(&site).await?;
     let data = site.file("data");
     let address = site.address;
-    let all = format!("{address}:2379,{address}:22379,{address}:32379");
+    let endpoint = format!("--endpoints {address}:2379");
     assert_says(
         &text,
         &["node1", "node3", "quorate ctl put", ":2379/dashboard/", "curl"],
     );
-    assert_says(&text, &[&data, &all]);
+    assert_says(&text, &[&data, &endpoint, &format!("{address}:32379")]);
+    ensure!(
+        !text.contains("export"),
+        "a variable would also redirect the commands of later guides"
+    );
     ensure!(dev.terminate()?.success(), "it ended with a failure");
     Ok(())
 }
