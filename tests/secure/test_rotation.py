@@ -174,7 +174,9 @@ def test_backups_of_all_generations_restore_with_the_latest_file(secure: SecureC
         assert secure.run("snapshot", "status", "restored.db", "-w", "json").json["revision"] == revision
         snapshot = (secure.home / "restored.db").read_bytes()
         assert all(write.key.encode() in snapshot for write in secure.writer.acknowledged.values() if write.revision <= revision)
-    secure.run("backup", "verify", secure.backup_directory, "--key-file", secure.file)
+    secure.run("backup", "verify", secure.backup_directory)
 
+    # In the working directory, the latest file would supply the key.
+    secure.file.rename(secure.home / "latest.conf")
     for key in ([], ["--key-file", old], ["--key-file", foreign / "cluster.conf"]):
         assert "encrypted" in secure.refusal(*restore, str(revisions[-1]), *key)
