@@ -164,9 +164,9 @@ impl Recent {
         let term = crc32c::crc32c(&entry.id.term.0.to_le_bytes());
         match &entry.payload {
             Payload::Command(command) => crc32c::crc32c_append(term, command),
-            // `Stripped` is a command without its data, so its checksum differs from that of the full command. This is
-            // harmless: only witnesses (voters without application data) store it, and they never upload their log or
-            // compare it with a backup.
+            // `Stripped` is a command without its data, so its checksum differs from that of the full command. Only
+            // witnesses (voters without application data) store it. They never upload their log or compare it with a
+            // backup, and `log_prefix::answer` does not pass such checksums on.
             Payload::Noop | Payload::Configuration(_) | Payload::Stripped => term,
         }
     }
