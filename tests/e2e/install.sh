@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the binary in both ways that need no checkout, and follows the quickstart with each installation:
+# Installs the binary in both ways that need no checkout, and runs a development cluster with each installation:
 # from the URL of this repository, and from the crates as they would be published.
 #
 # The installation from the repository does not include uncommitted changes.
@@ -50,7 +50,7 @@ start_cluster() {
     check_like "the cluster starts" 'development cluster is ready' "$(cat "$scratch"/cluster{,.err})"
 }
 
-# follow_quickstart NAME: runs the commands of docs/1-start/quickstart.md with the installation in $scratch/NAME.
+# follow_quickstart NAME: tries `quorate dev` and the basic client commands with the installation in $scratch/NAME.
 follow_quickstart() {
     local quorate=$scratch/$1/bin/quorate lease
     local first_values=$'config/color\nblue\nconfig/size\nlarge' changes=$'PUT\nconfig/color\ngreen\nDELETE\nconfig/size'
