@@ -191,7 +191,11 @@ impl Archiver {
         }
 
         let needs_after = tracker.needs_after();
-        tracker.log_prefix.observe(verdict, status, needs_after);
+        let reports = verdict
+            .members
+            .iter()
+            .map(|(node, member)| (*node, member.backup));
+        tracker.log_prefix.observe(reports, status, needs_after);
         self.hold.keep_after(needs_after);
     }
 

@@ -15,7 +15,7 @@
 //!
 //! Nothing is stored, so a member asks again after a restart.
 
-use quorate_node::health::{EntryChecksums, Verdict};
+use quorate_node::health::{BackupReport, EntryChecksums};
 use quorate_node::storage::LogReader;
 use quorate_raft::{EntryId, Index, MemberKind, NodeId, Payload, Status};
 
@@ -38,13 +38,19 @@ pub(crate) struct LogPrefix {
 
 impl LogPrefix {
     /// Reads the members' latest reports. The backup needs the entries after `needs_after`.
-    pub(crate) fn observe(&mut self, verdict: &Verdict, status: &Status, needs_after: Index) {
-        let answers = verdict
-            .members
-            .iter()
-            .filter(|(node, _)| shares_log_prefix(status, **node))
-            .filter_map(|(_, member)| member.backup.checksums);
-        self.known = answers
+    pub(crate) fn observe(
+        &mut self,
+        reports: impl Iterator<Item = (NodeId, BackupReport)> + Clone,
+        status: &Status,
+        needs_after: Index,
+    ) {
+        // Other members would ignore an answer and keep asking, which would leave the leader's question unanswered.
+        let reports = reports
+            .filter(|(node, _)| shares_log_prefix(status, *node))
+            .map(|(_, report)| report);
+        self.known = reports
+            .clone()
+            .filter_map(|report| report.checksums)
             .chain(self.known)
             .filter(|checksums| checksums.last == status.base)
             .max_by_key(|checksums| checksums.newest_first().count());
@@ -52,10 +58,8 @@ impl LogPrefix {
         let stores_data = status.configuration.kind(status.id) != MemberKind::Witness;
         let lacks_entries = stores_data && status.base.index > needs_after;
         self.wanted = (lacks_entries && self.known.is_none()).then_some(status.base);
-        self.questions = verdict
-            .members
-            .values()
-            .filter_map(|member| member.backup.wanted_checksums)
+        self.questions = reports
+            .filter_map(|report| report.wanted_checksums)
             .filter(|id| id.index > status.base.index)
             .collect();
     }
@@ -71,15 +75,22 @@ fn shares_log_prefix(status: &Status, peer: NodeId) -> bool {
 /// Answers the first question about an entry that is in the local log.
 pub(crate) fn answer(log: &LogReader, questions: &[EntryId]) -> Result<Option<EntryChecksums>, ArchiveError> {
     for &last in questions {
-        let entries = read_newest_first(log, last.index)?;
-        let has_entry = entries.first().is_some_and(|entry| entry.id == last);
-        let has_commands = !entries
-            .iter()
-            .any(|entry| matches!(entry.payload, Payload::Stripped));
-        if has_entry && has_commands {
-            let sums = Vec::from_iter(entries.iter().map(Recent::checksum));
-            return Ok(Some(EntryChecksums::new(last, &sums)));
+        if let Some(checksums) = read_checksums(log, last)? {
+            return Ok(Some(checksums));
         }
     }
     Ok(None)
+}
+
+fn read_checksums(log: &LogReader, last: EntryId) -> Result<Option<EntryChecksums>, ArchiveError> {
+    let mut sums = Vec::new();
+    for entry in read_newest_first(log, last.index) {
+        let entry = entry?;
+        let is_another_entry = sums.is_empty() && entry.id != last;
+        if is_another_entry || matches!(entry.payload, Payload::Stripped) {
+            return Ok(None);
+        }
+        sums.push(Recent::checksum(&entry));
+    }
+    Ok((!sums.is_empty()).then(|| EntryChecksums::new(last, &sums)))
 }

@@ -14,7 +14,10 @@ pub(crate) fn read_recent(
     last: Index,
     prefix: Option<EntryChecksums>,
 ) -> Result<Recent, ArchiveError> {
-    let mut sums = Vec::from_iter(read_newest_first(log, last)?.iter().map(Recent::checksum));
+    let mut sums = Vec::new();
+    for entry in read_newest_first(log, last) {
+        sums.push(Recent::checksum(&entry?));
+    }
     let before_log = Index(last.0 - sums.len() as u64);
     // If the log has been compacted beyond the prefix, a match would let a leader choose a lineage for which it lacks
     // the next entry.
@@ -26,16 +29,16 @@ pub(crate) fn read_recent(
     Ok(Recent::of(sums))
 }
 
-/// Reads as many of the compared entries that end at `last` as the log has.
-pub(crate) fn read_newest_first(log: &LogReader, last: Index) -> Result<Vec<Entry>, ArchiveError> {
-    let mut entries = Vec::new();
-    for index in (1..=last.0).rev().take(COMPARED_ENTRIES).map(Index) {
-        let Some(found) = read(log, index, index, 0)? else {
-            break;
-        };
-        entries.extend(found);
-    }
-    Ok(entries)
+/// Reads as many of the compared entries that end at `last` as the log has, one at a time because they can be large.
+pub(crate) fn read_newest_first(
+    log: &LogReader,
+    last: Index,
+) -> impl Iterator<Item = Result<Entry, ArchiveError>> {
+    let indexes = (1..=last.0).rev().take(COMPARED_ENTRIES).map(Index);
+    indexes.map_while(|index| match read(log, index, index, 0) {
+        Ok(entries) => entries?.pop().map(Ok),
+        Err(error) => Some(Err(error)),
+    })
 }
 
 /// Reads at least one entry, starting at `from`. Returns `None` if the log does not have that entry.

@@ -3,13 +3,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_node::health::EntryChecksums;
+use quorate_node::health::{BackupReport, EntryChecksums};
 use quorate_node::storage::Storage;
-use quorate_raft::{Entry, EntryId, Index, Payload, Term, Write, WriteSeq};
+use quorate_raft::{
+    Config, Configuration, Entry, EntryId, GroupId, IncompleteLeader, Index, Limits, MemberKind, Node,
+    NodeId, Payload, PeerMode, PeerStatus, Session, Status, Stored, Term, Write, WriteSeq,
+};
 use quorate_wal::{Disk, MemDisk};
 
 use super::fixture::empty_storage;
 use super::*;
+use crate::log_prefix::LogPrefix;
 use crate::objects::{Point, Recent};
 use crate::shipper::{Shipment, Shipper, Source, Succession};
 use crate::{Policy, log_prefix};
@@ -56,6 +60,75 @@ fn entries_without_their_commands_are_no_answer() {
     log[2].payload = Payload::Stripped;
     let answer = log_prefix::answer(&storage_with(log).reader(), &[id(Index(5))]);
     assert_eq!(answer, Ok(None));
+}
+
+#[test]
+fn follower_exchanges_checksums_only_with_the_leader_that_it_follows() {
+    let mut status = status_after_snapshot();
+    assert!(!exchanges_checksums(&status));
+
+    status.leader = Some(PEER);
+    assert!(exchanges_checksums(&status));
+
+    status.refuses = Some(IncompleteLeader {
+        leader: PEER,
+        from: Index(1),
+        to: Index(2),
+    });
+    assert!(!exchanges_checksums(&status));
+}
+
+#[test]
+fn leader_exchanges_checksums_only_with_a_follower_whose_log_matches() {
+    let mut status = status_after_snapshot();
+    status.leader = Some(status.id);
+    let base = status.base.index;
+    for (match_index, expected) in [(Index(base.0 - 1), false), (base, true)] {
+        let follower = PeerStatus {
+            match_index,
+            next_index: match_index.next(),
+            mode: PeerMode::Replicate,
+            active: true,
+        };
+        status.progress.insert(PEER, follower);
+        assert_eq!(exchanges_checksums(&status), expected, "{match_index}");
+    }
+}
+
+/// Whether a member with this status accepts an answer from [`PEER`], and takes up its question.
+fn exchanges_checksums(status: &Status) -> bool {
+    let report = BackupReport {
+        checksums: answer_of_peer(status.base, OWN),
+        wanted_checksums: Some(id(status.base.index.next())),
+        ..BackupReport::default()
+    };
+    let mut prefix = LogPrefix::default();
+    prefix.observe(std::iter::once((PEER, report)), status, Index::ZERO);
+
+    let is_accepted = prefix.known.is_some();
+    assert_eq!(prefix.wanted.is_none(), is_accepted);
+    assert_eq!(prefix.questions.len(), usize::from(is_accepted));
+    is_accepted
+}
+
+/// The status of a member without a leader, whose log starts after index 5.
+fn status_after_snapshot() -> Status {
+    let config = Config {
+        id: NodeId(1),
+        group: GroupId(0),
+        kind: MemberKind::Full,
+        session: Session(1),
+        seed: 1,
+        election_ticks: 10,
+        heartbeat_ticks: 1,
+        leases: None,
+        limits: Limits::default(),
+    };
+    let members = Configuration::new([config.id, PEER], []).unwrap();
+    Status {
+        base: id(Index(5)),
+        ..Node::new(config, Stored::new(members)).unwrap().status()
+    }
 }
 
 /// Returns a backup whose last entries have the command [`OWN`], and the index at which it ends.
@@ -128,6 +201,7 @@ fn entries(last: Index, command: &'static str) -> Vec<Entry> {
 }
 
 const LAST_CHUNK: u64 = 4;
+const PEER: NodeId = NodeId(2);
 const TERM: Term = Term(1);
 const OWN: &str = "this cluster's command";
 const WAITING: Result<Shipment, ArchiveError> = Err(ArchiveError::Waiting(HOUR.as_secs()));
