@@ -5,8 +5,8 @@ from collections import Counter
 from contextlib import closing
 
 from launcher import Json, Node, Unanswered, encode
-from migration_clients import Session
 from migration_data import lease_ids
+from session import Session
 
 USERS = ["alice", "bob", "with space", "ünï/cödé", "a:b"]
 ROLES = ["reader", "writer", "r/1", "ròle two"]

@@ -10,10 +10,10 @@ import threading
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
-from http.client import HTTPConnection
 
 from launcher import Failure, Json, Node, Unanswered
 from live_migration import Migration
+from session import Session
 from writer import Write, Writer
 
 SPLIT_BRAIN = "the acknowledged writes do not form a single history"
@@ -21,30 +21,6 @@ LOST_WRITES = "acknowledged writes were lost"
 
 # Several groups of clients can write to one migration without sharing keys.
 CLIENT_NUMBERS = itertools.count()
-
-
-class Session(Node):
-    """One client's view of a member. Like a real client, it keeps its connection until a request fails."""
-
-    kept: HTTPConnection | None = None
-
-    @classmethod
-    def to(cls, member: Node) -> "Session":
-        return cls(**vars(member))
-
-    @contextmanager
-    def connection(self, port: int, timeout: float) -> Iterator[HTTPConnection]:
-        self.kept = self.kept or self.connect(port, timeout)
-        try:
-            yield self.kept
-        except BaseException:
-            self.close()
-            raise
-
-    def close(self) -> None:
-        if self.kept:
-            self.kept.close()
-        self.kept = None
 
 
 class Clients(Writer):

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from launcher import Json, Node, encode
 from live_migration import Migration
-from migration_clients import Session
 from operator_tools import run_command
+from session import Session
 
 ALL_KEYS = {"key": encode("\0"), "range_end": encode("\0")}
 KEYS_PER_TRANSACTION = 100

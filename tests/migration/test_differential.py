@@ -12,8 +12,8 @@ import pytest
 from generated_workload import PASSWORDS, USERS, Workload, access_of
 from launcher import Json, Node, encode
 from live_migration import Migration
-from migration_clients import Session
 from migration_data import all_keys, lease_ids
+from session import Session
 
 
 def test_generated_state_survives_both_directions(with_passwords: Migration, seed: int) -> None:

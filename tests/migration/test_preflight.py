@@ -15,9 +15,10 @@ from migration_checks import (
     preflight_errors,
     users_and_alarms,
 )
-from migration_clients import Session, writing
+from migration_clients import writing
 from migration_data import put
 from operator_tools import create_authority, issue_certificate, run_command
+from session import Session
 
 
 def test_all_problems_are_listed_and_nothing_changes(new_migration: Callable[..., Migration]) -> None:

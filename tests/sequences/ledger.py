@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from installation import Installation
 from launcher import Failure, Node, Unanswered, encode
+from session import Session
 
 PAUSE_SECONDS = 0.2
 TIMEOUT_SECONDS = 5
@@ -86,11 +87,20 @@ class Ledger:
         stopped = threading.Event()
 
         def keep_writing(turn: int) -> None:
+            sessions: dict[str, Session] = {}
             while self.cluster.layout.is_server and not stopped.wait(PAUSE_SECONDS):
                 turn += 1
                 if members := [node for node in self.cluster.listed if not node.is_witness]:
+                    node = members[turn % len(members)]
+                    session = sessions.setdefault(node.host, Session.to(node))
+                    # After a rotation, the client reconnects with its new credentials.
+                    if session.tls is not node.tls:
+                        session.close()
+                        session.tls = node.tls
                     with suppress(Unanswered):
-                        self.write(members[turn % len(members)])
+                        self.write(session)
+            for session in sessions.values():
+                session.close()
 
         # A member that hangs delays only one of the clients.
         clients = [threading.Thread(target=keep_writing, args=(turn,)) for turn in range(2)]

@@ -42,7 +42,7 @@ def follow_advice(world: World) -> None:
 
     def attempt() -> bool:
         # Members that have refused to start stay stopped for a round, so that their machines can give advice.
-        statuses = {node: status_or_error(world, node) for node in machines}
+        statuses = collect_statuses(world, machines)
         if all(status["state"] == "healthy" for status in statuses.values()):
             if stopped := [node.name for node in machines if not is_running(node)]:
                 raise Failure(f"status is wrongly healthy: {stopped} are not running")
@@ -56,7 +56,9 @@ def follow_advice(world: World) -> None:
             return True
 
         rounds.update(
-            (node, command) for node in machines if (command := advised_command(world, statuses[node])) is not None
+            (node, command)
+            for node, status in statuses.items()
+            if (command := advised_command(world, status)) is not None
         )
         for (node, command), count in rounds.most_common(1):
             if count >= ROUNDS_BEFORE_ACTING:
@@ -69,6 +71,17 @@ def follow_advice(world: World) -> None:
         raise Unanswered("".join(f"\n  on {node.name}: {summary(status)}" for node, status in statuses.items()))
 
     cluster.wait("a healthy status", attempt, every=1)
+
+
+def collect_statuses(world: World, machines: list[Node]) -> dict[Node, Json]:
+    """Asks every machine, unless the first one only says to wait. That one then moves to the end of the list."""
+    first, *others = machines
+    status = status_or_error(world, first)
+    # Each status contacts all members, so complete rounds would take most of a sequence's CPU time.
+    if status["state"] != "healthy" and advised_command(world, status) is None:
+        machines[:] = [*others, first]
+        return {first: status}
+    return {first: status} | {node: status_or_error(world, node) for node in others}
 
 
 def status_or_error(world: World, node: Node) -> Json:
