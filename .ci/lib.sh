@@ -152,10 +152,23 @@ needs_python() {
     check "pip installs $*" timeout 300 "$venv/bin/pip" install --quiet --disable-pip-version-check "$@"
 }
 
+# Sets $venv to an environment with pytest: the step's own if it has one, and otherwise one that all steps share.
+needs_pytest() {
+    if [ -d "$scratch/venv-$step" ]; then
+        needs_python "$step" -r tests/requirements.txt
+        return
+    fi
+    venv=$scratch/venv-pytest
+    # Steps run concurrently.
+    {
+        flock 9
+        [ -x "$venv/bin/pytest" ] || needs_python pytest -r tests/requirements.txt
+    } 9>"$scratch/pytest.lock"
+}
+
 # scenarios NAME SECONDS PYTEST-ARGUMENT...: runs scenario tests against $quorate, and counts each of them.
 scenarios() {
-    # Steps run concurrently, so each has its own environment.
-    needs_python "$step" -r tests/requirements.txt || return
+    needs_pytest || return
     # shellcheck disable=SC2154  # .ci/steps.sh sets it.
     check "$1" with_pytest_counts timeout "$2" "$venv/bin/pytest" --quiet --color=no --quorate="$quorate" "${@:3}"
 }

@@ -266,23 +266,25 @@ step_recover_all() {
 }
 
 # Five fixed sequences of operations and accidents, one on each kind of deployment.
-step_sequences() { sequences 69 5; }
+step_sequences() { cargo build --quiet --example tally && sequences 22 5 "$target/debug" --steps=7; }
 
 # 100 sequences that are drawn anew for each run, also beside the previous release.
 step_fresh_sequences() {
     # Only a whole block of seeds is certain to cover every combination.
     local seed=$(($(fresh_seed) / 100 * 100))
     echo "to repeat this step, run: FRESH_SEED=$seed .ci/run fresh-sequences"
-    step_build_releases && sequences "$seed" 100 --old-quorate="$scratch/${releases[-1]}/quorate"
+    # An unoptimized application doubles the CPU time of its sequences.
+    step_build_releases && cargo build --quiet --release -p quorate-operations --example tally || return
+    sequences "$seed" 100 "$target/release" --old-quorate="$scratch/${releases[-1]}/quorate"
 }
 
-# sequences FIRST SEEDS [PYTEST-ARGUMENT...]
+# sequences FIRST SEEDS BUILD-DIRECTORY [PYTEST-ARGUMENT...]
 sequences() {
     needs_namespaces && needs ip:iproute2 openssl faketime etcdctl:etcd-client etcd:etcd-server || return
-    build_release && cargo build --quiet --example tally || return
+    build_release || return
     # With more at once, two cores would spend their time on the members' timers.
     scenarios "sequences from seed $1" 14400 tests/sequences -n 6 --seed="$1" --seeds="$2" \
-        --application="$target/debug/examples/tally" "${@:3}"
+        --application="$3/examples/tally" "${@:4}"
 }
 
 # The commands of the guides work in reading order, including the client examples and an upgrade from the previous release.
