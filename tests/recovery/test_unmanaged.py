@@ -26,6 +26,25 @@ def test_member_with_a_lost_disk_is_replaced(deployment: Deployment) -> None:
     restart_and_verify(deployment)
 
 
+@pytest.mark.quick
+def test_lone_member_with_a_lost_disk_is_restored(deployment: Deployment) -> None:
+    (a,) = deployment.bootstrap("a", managed=False)
+    snapshot = deployment.folder / "snapshot.db"
+    deployment.run("snapshot", "save", snapshot, *deployment.client_flags(a))
+    a.destroy()
+    # The guide recommends this flag for every member.
+    a.flags += ["--initial-cluster-state", "existing"]
+    deployment.start(a)
+    assert a.wait_for_exit() == 1
+
+    assert "quorate recover --source" in deployment.status(a).text
+    assert "quorate recover" in a.log()
+    deployment.expect_new_cluster()
+    deployment.recover(a, "--source", snapshot, "--yes")
+    deployment.start(a)
+    restart_and_verify(deployment)
+
+
 def test_running_leader_is_replaced_from_another_machine(
     deployment: Deployment,
 ) -> None:

@@ -168,7 +168,11 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         }
         None => ServerProcess::new(config.clone(), options, members_file.clone())?,
     };
-    log_settings(&member.config())?;
+    member
+        .config()
+        .check()
+        .inspect_err(|error| recording::after_refusal(&settings, &config.data_dir, error))?;
+    log_settings(&member.config());
     let supervisor = SystemdNotifier::from_environment();
     let mut stop = pin!(stop);
     loop {
@@ -303,9 +307,8 @@ fn service_status(has_leader: bool, clients: &str) -> String {
     }
 }
 
-/// Checks the configuration, and logs its main settings before the node starts.
-fn log_settings(config: &ServerConfig) -> anyhow::Result<()> {
-    config.check()?;
+/// Logs the main settings before the node starts.
+fn log_settings(config: &ServerConfig) {
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         name = %config.name,
@@ -314,7 +317,6 @@ fn log_settings(config: &ServerConfig) -> anyhow::Result<()> {
         listen_client_urls = %join(&config.listen_client_urls),
         "starting Quorate"
     );
-    Ok(())
 }
 
 /// The URLs, separated by commas.

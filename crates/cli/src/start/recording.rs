@@ -5,7 +5,7 @@
 use super::Options;
 use crate::local_member::LocalMember;
 use crate::settings_file::{self, Settings};
-use quorate_server::{Server, ServerProcess, StartError, StartOptions};
+use quorate_server::{ConfigError, Server, ServerProcess, StartError, StartOptions};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -40,6 +40,14 @@ pub(super) fn after_start(settings: &Settings, data_dir: &Path, started: &Result
             | StartError::RestoreConflict(_),
         ) => settings.record_if_vacant(data_dir),
         Err(_) => {}
+    }
+}
+
+/// Records the settings of a lone member that has lost its data. It cannot start before `quorate recover` has run.
+pub(super) fn after_refusal(settings: &Settings, data_dir: &Path, error: &ConfigError) {
+    // A missing directory is more likely a wrong path or a volume that is not mounted.
+    if matches!(error, ConfigError::NobodyToJoin(_)) && data_dir.is_dir() {
+        settings.record_if_vacant(data_dir);
     }
 }
 

@@ -64,7 +64,9 @@ pub enum ConfigError {
     #[error(
         "cannot join a cluster: --initial-cluster-state is \"existing\" and data directory {0} has no \
          data, but --initial-cluster lists no other members; add the existing members to \
-         --initial-cluster, or set --data-dir to this member's previous data directory"
+         --initial-cluster, or set --data-dir to this member's previous data directory. If a one-member \
+         cluster has lost its data, start it once with an existing, empty directory, and then run \
+         `quorate recover`"
     )]
     NobodyToJoin(String),
     /// A witness is missing from `--initial-cluster`.
