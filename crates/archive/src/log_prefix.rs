@@ -2,8 +2,8 @@
 //!
 //! A leader continues a backup only if the backup's last entries are its own. A member that has just installed a
 //! snapshot lacks some of those entries. If it became the leader, it would have to wait for the backup's lease and
-//! leave a gap. So it names the entry before its log in its health reports, and a member that has that entry answers
-//! with the checksums that end there.
+//! leave a gap. So it names the entry before its log in its health reports. Its leader, or a follower if it leads,
+//! answers with the checksums that end there.
 //!
 //! Invariants:
 //!
@@ -44,13 +44,10 @@ impl LogPrefix {
         status: &Status,
         needs_after: Index,
     ) {
-        // Other members would ignore an answer and keep asking, which would leave the leader's question unanswered.
-        let reports = reports
-            .filter(|(node, _)| shares_log_prefix(status, *node))
-            .map(|(_, report)| report);
         self.known = reports
             .clone()
-            .filter_map(|report| report.checksums)
+            .filter(|(node, _)| shares_log_prefix(status, *node, status.base.index))
+            .filter_map(|(_, report)| report.checksums)
             .chain(self.known)
             .filter(|checksums| checksums.last == status.base)
             .max_by_key(|checksums| checksums.newest_first().count());
@@ -58,18 +55,20 @@ impl LogPrefix {
         let stores_data = status.configuration.kind(status.id) != MemberKind::Witness;
         let lacks_entries = stores_data && status.base.index > needs_after;
         self.wanted = (lacks_entries && self.known.is_none()).then_some(status.base);
+        // A member that would ignore the answer keeps asking, so it must not delay the questions of the others.
         self.questions = reports
-            .filter_map(|report| report.wanted_checksums)
-            .filter(|id| id.index > status.base.index)
+            .filter_map(|(node, report)| Some((node, report.wanted_checksums?)))
+            .filter(|(node, id)| id.index > status.base.index && shares_log_prefix(status, *node, id.index))
+            .map(|(_, id)| id)
             .collect();
     }
 }
 
-/// Whether Raft has found that `peer` has the same log as this member, at least up to the start of the local log.
-fn shares_log_prefix(status: &Status, peer: NodeId) -> bool {
+/// Whether Raft has found that `peer` has the same log as this member, at least up to `last`.
+fn shares_log_prefix(status: &Status, peer: NodeId, last: Index) -> bool {
     let is_followed = status.leader == Some(peer) && status.refuses.is_none();
     let follower = status.progress.get(&peer);
-    is_followed || follower.is_some_and(|follower| follower.match_index >= status.base.index)
+    is_followed || follower.is_some_and(|follower| follower.match_index >= last)
 }
 
 /// Answers the first question about an entry that is in the local log.

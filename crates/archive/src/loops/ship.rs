@@ -210,7 +210,7 @@ impl ShipLoop {
 /// Reads the checksums that another member asks for. The health checks, which receive the question, must not read.
 fn answer_peers(member: &Archiver) {
     let questions = member.tracker.lock().log_prefix.questions.clone();
-    // If this member cannot read its log, another one may answer.
+    // A failed read is repeated in the next step.
     let answer = log_prefix::answer(&member.log, &questions).unwrap_or(None);
     member.tracker.lock().log_prefix.answer = answer;
 }

@@ -65,17 +65,17 @@ fn entries_without_their_commands_are_no_answer() {
 #[test]
 fn follower_exchanges_checksums_only_with_the_leader_that_it_follows() {
     let mut status = status_after_snapshot();
-    assert!(!exchanges_checksums(&status));
+    assert_eq!(exchange(&status), (false, false));
 
     status.leader = Some(PEER);
-    assert!(exchanges_checksums(&status));
+    assert_eq!(exchange(&status), (true, true));
 
     status.refuses = Some(IncompleteLeader {
         leader: PEER,
         from: Index(1),
         to: Index(2),
     });
-    assert!(!exchanges_checksums(&status));
+    assert_eq!(exchange(&status), (false, false));
 }
 
 #[test]
@@ -83,7 +83,11 @@ fn leader_exchanges_checksums_only_with_a_follower_whose_log_matches() {
     let mut status = status_after_snapshot();
     status.leader = Some(status.id);
     let base = status.base.index;
-    for (match_index, expected) in [(Index(base.0 - 1), false), (base, true)] {
+    for (match_index, expected) in [
+        (Index(base.0 - 1), (false, false)),
+        (base, (true, false)),
+        (base.next(), (true, true)),
+    ] {
         let follower = PeerStatus {
             match_index,
             next_index: match_index.next(),
@@ -91,12 +95,13 @@ fn leader_exchanges_checksums_only_with_a_follower_whose_log_matches() {
             active: true,
         };
         status.progress.insert(PEER, follower);
-        assert_eq!(exchanges_checksums(&status), expected, "{match_index}");
+        assert_eq!(exchange(&status), expected, "{match_index}");
     }
 }
 
-/// Whether a member with this status accepts an answer from [`PEER`], and takes up its question.
-fn exchanges_checksums(status: &Status) -> bool {
+/// Whether a member with this status accepts an answer from [`PEER`], and whether it queues a question from it about
+/// the first entry of the log.
+fn exchange(status: &Status) -> (bool, bool) {
     let report = BackupReport {
         checksums: answer_of_peer(status.base, OWN),
         wanted_checksums: Some(id(status.base.index.next())),
@@ -107,8 +112,7 @@ fn exchanges_checksums(status: &Status) -> bool {
 
     let is_accepted = prefix.known.is_some();
     assert_eq!(prefix.wanted.is_none(), is_accepted);
-    assert_eq!(prefix.questions.len(), usize::from(is_accepted));
-    is_accepted
+    (is_accepted, !prefix.questions.is_empty())
 }
 
 /// The status of a member without a leader, whose log starts after index 5.
