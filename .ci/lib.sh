@@ -159,7 +159,7 @@ needs_pytest() {
         return
     fi
     venv=$scratch/venv-pytest
-    # Steps run concurrently.
+    # The lock stops concurrent steps from creating it twice.
     {
         flock 9
         [ -x "$venv/bin/pytest" ] || needs_python pytest -r tests/requirements.txt

@@ -23,7 +23,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
     add = parser.getgroup("backup", "backup scenarios").addoption
     add("--store", action="append", choices=["directory", "s3", "azure"], help="use only this store (repeatable)")
-    add("--old-quorate", metavar="PATH", help="binary of release 0.2.0 (0.2.1 outside tests/backup), for the upgrade scenarios")
+    add("--old-quorate", metavar="PATH", help="binary of the earlier release that the step in .ci/steps.sh passes")
     add("--long", action="store_true", help="apply more load and enforce time limits; needs an idle machine")
     add("--restores", type=positive, metavar="N", help="restores per history (default: 6, or 250 with --long)")
 
@@ -39,7 +39,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     add = parser.getgroup("sequences", "random sequences of operations").addoption
     add("--steps", type=positive, default=10, metavar="N", help="steps in each sequence (default: 10)")
     add("--kind", action="append", metavar="KIND", help="draw only this kind of deployment (repeatable)")
-    add("--sequence", metavar="TEXT", help="run the sequence that a failure has printed")
+    add("--sequence", metavar="TEXT", help="run this sequence: KIND,SIZE[,OPTION...] STEP:SEED...")
     add("--no-shortening", action="store_true", help="report a failure without searching for a shorter sequence")
 
 

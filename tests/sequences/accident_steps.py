@@ -27,8 +27,10 @@ def note(world: World, accident: str, nodes: list[Node]) -> list[Node]:
 
 
 def stop_all(world: World) -> None:
+    note(world, "kill", world.cluster.listed)
     world.cluster.kill_all()
     if world.drill:
+        world.cluster.transcript.append(f"wait {BEYOND_BACKUP_LEASE_SECONDS} s")
         world.cluster.pause(BEYOND_BACKUP_LEASE_SECONDS)
 
 
@@ -76,7 +78,7 @@ def wipe_all(world: World) -> None:
     if not has_backup(world.layout):
         world.save_snapshot()
     stop_all(world)
-    for node in world.cluster.listed:
+    for node in note(world, "wipe", world.cluster.listed):
         node.destroy()
         # Without a cluster file, only the current release's check of the backup prevents an empty cluster.
         is_protected = has_backup(world.layout) and node.binary is None
@@ -98,13 +100,13 @@ def roll_back_minority(world: World) -> None:
 @step(has_backup)
 def roll_back_all(world: World) -> None:
     """Without a backup, the guarantees say that this is undetectable."""
-    for node in world.cluster.listed:
+    for node in note(world, "copy the disks of", world.cluster.listed):
         copy_data(node)
     world.write()
     backed_up = world.ledger.restore_point()
     world.wait_for_backup()
     stop_all(world)
-    for node in world.cluster.listed:
+    for node in note(world, "roll back", world.cluster.listed):
         roll_back_data(node)
     world.expect_recovery(backed_up)
 

@@ -33,7 +33,7 @@ def generate(rng: random.Random, layouts: list[Layout], length: int) -> Iterator
 
         names: list[str] = []
         for _ in range(length):
-            earlier = {*layout.features, *names}
+            earlier = context(layout, names)
             gains = {name: sum((it, name) in missing for it in earlier) + (name in goal) for name in steps_on(layout)}
             names += rng.choices(list(gains), weights=[(0.1 + gain) ** 3 for gain in gains.values()])
             missing -= {(it, names[-1]) for it in earlier}
@@ -55,4 +55,10 @@ def applicable(layouts: Iterable[Layout]) -> set[Combination]:
 
 def covered(sequence: Sequence) -> set[Combination]:
     names = [name for name, _ in sequence.steps]
-    return {*itertools.combinations(names, 2), *itertools.product(sequence.layout.features, names)}
+    return {(it, name) for count, name in enumerate(names) for it in context(sequence.layout, names[:count])}
+
+
+def context(layout: Layout, earlier_steps: list[str]) -> set[str]:
+    """The features and steps with which the next step is combined."""
+    ended = {"mixed"} if "upgrade" in earlier_steps else set()
+    return {*layout.features, *earlier_steps} - ended

@@ -125,8 +125,12 @@ class Installation(Cluster):
 
     def start_stopped(self) -> None:
         for node in self.listed:
-            if not is_running(node):
-                self.start(node)
+            if is_running(node):
+                continue
+            # A member that the test has killed has no process any more.
+            if node.process and node.process.returncode < 0:
+                raise Failure(f"a member crashed: {node.name} ended with signal {-node.process.returncode}")
+            self.start(node)
 
     def selection(self, node: Node) -> list[str]:
         return ["--name", node.name, "--data-dir", str(node.data)]

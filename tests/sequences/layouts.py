@@ -1,6 +1,7 @@
 """The kinds of deployment that a sequence can run on."""
 
 import itertools
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 KINDS = ("cluster-file", "members-file", "flags", "migrated", "library")
@@ -18,10 +19,14 @@ class Layout:
 
     @classmethod
     def parse(cls, text: str) -> "Layout":
-        kind, size, *options = text.split(",")
+        kind, size, *options = (text if "," in text else f"{text},").split(",")
+        require_one_of("kind", kind, KINDS)
+        require_one_of("size", size, map(str, SIZES))
+        for option in options:
+            require_one_of("option", option, OPTIONS)
         layout = cls(kind, int(size), frozenset(options))
-        if layout not in LAYOUTS:
-            raise ValueError(text)
+        if not layout.is_supported():
+            raise ValueError(f"the parts of {text!r} conflict; `Layout.is_supported` has the rules")
         return layout
 
     def __str__(self) -> str:
@@ -61,6 +66,11 @@ class Layout:
             self.has("mixed") and (self.size == 1 or not has_previous_release),
         ]
         return not any(conflicts)
+
+
+def require_one_of(what: str, word: str, choices: Iterable[str]) -> None:
+    if word not in (choices := list(choices)):
+        raise ValueError(f"unknown {what} {word!r}; use one of {', '.join(choices)}")
 
 
 def supported_layouts() -> list[Layout]:

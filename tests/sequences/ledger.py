@@ -5,7 +5,7 @@ import itertools
 import threading
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from installation import Installation
@@ -40,15 +40,18 @@ class Ledger:
         self.is_split = False
         self.exemptions: Counter[str] = Counter()
 
-    def write(self, node: Node) -> bool:
-        """Writes through the member, and checks the revision. That also reveals a second writable cluster."""
+    def write(self, node: Node) -> set[int]:
+        """Writes through the member, and returns the write's number.
+
+        It checks the revision, which also reveals a second writable cluster.
+        """
         if not self.cluster.layout.is_server:
             # The counter has only 64 bits, so no number is spent on a member that does not serve.
             self.add(node, 0)
             number = next(self.numbers)
             self.add(node, 1 << number)
             self.acknowledged[number] = str(self.rebuilds)
-            return True
+            return {number}
 
         number, earlier = next(self.numbers), self.revision
         header = node.call("kv/put", {"key": encode(f"write/{number}")}, TIMEOUT_SECONDS)["header"]
@@ -60,9 +63,9 @@ class Ledger:
                 self.exemptions["revisions that went back during a split brain"] += 1
             elif revision <= earlier:
                 self.cluster.violations.append(
-                    f"revision went back: {node.name} acknowledged {revision} after {earlier}"
+                    f"revision went back: member {node.name} acknowledged revision {revision} after {earlier}"
                 )
-        return True
+        return {number}
 
     def restore_point(self) -> RestorePoint:
         with self.lock:
@@ -97,8 +100,12 @@ class Ledger:
                     if session.tls is not node.tls:
                         session.close()
                         session.tls = node.tls
-                    with suppress(Unanswered):
+                    try:
                         self.write(session)
+                    except Unanswered:
+                        continue
+                    except (KeyError, ValueError) as error:
+                        self.cluster.violations.append(f"a write had a malformed response: {error!r}")
             for session in sessions.values():
                 session.close()
 

@@ -1,10 +1,13 @@
 """What an operator does on purpose, following the manual."""
 
 import copy
+import socket
+import ssl
 import subprocess
+from functools import partial
 
 from installation import EXISTING, is_running
-from launcher import Failure, Node
+from launcher import Failure, Node, Unanswered
 from properties import follow_advice, read
 from steps import has_backup, has_peers, has_standby, is_server, step
 from world import World
@@ -132,6 +135,21 @@ def rotate_secret(world: World) -> None:
 def renew_certificates(world: World) -> None:
     for node in world.cluster.listed:
         world.cluster.renew_certificate(node)
+    for node in world.cluster.serving():
+        world.cluster.wait(f"{node.name} to reload its certificate", partial(serves_its_certificate, node), every=0.5)
+
+
+def serves_its_certificate(node: Node) -> bool:
+    assert node.tls
+    try:
+        with (
+            socket.create_connection((node.host, node.client_port), timeout=5) as connection,
+            node.tls.wrap_socket(connection, server_hostname=node.host) as secured,
+        ):
+            served = secured.getpeercert(binary_form=True)
+    except OSError as error:
+        raise Unanswered(str(error)) from error
+    return served == ssl.PEM_cert_to_DER_cert((node.folder / "member.pem").read_text())
 
 
 @step()
@@ -146,16 +164,20 @@ def upgrade(world: World) -> None:
 @step(has_peers)
 def replace_data(world: World) -> None:
     target = world.minority()[0]
+    old_id = world.cluster.wait("a status", lambda: world.member_status(target), every=1)["id"]
     world.recover_successfully(world.any_member(), "--replace", target.name)
+    follow_advice(world)
+    world.cluster.wait(f"a new ID for {target.name}", lambda: world.member_status(target)["id"] != old_id, every=1)
 
 
 @step()
 def restore_snapshot(world: World) -> None:
     world.save_snapshot()
-    world.write()
+    unwanted = world.write()
     sometimes_stop_a_member(world)
     world.expect_recovery()
     world.recover_successfully(world.any_member(), "--keep", world.snapshot)
+    check_undone(world, unwanted)
 
 
 @step(has_backup)
@@ -166,6 +188,10 @@ def point_in_time_recovery(world: World) -> None:
     sometimes_stop_a_member(world)
     world.expect_recovery(point)
     world.recover_successfully(world.any_member(), "--revision", str(point.revision))
+    check_undone(world, unwanted)
+
+
+def check_undone(world: World, unwanted: set[int]) -> None:
     follow_advice(world)
     if unwanted & read(world, world.any_member()):
         raise Failure("the recovery has kept writes: they were made after its restore point")
@@ -224,3 +250,7 @@ def drill(world: World) -> None:
 def switchover(world: World) -> None:
     target = world.rng.choice([node for node in world.standbys() if not node.is_witness])
     world.recover_successfully(world.any_member(), "--switchover", target.name)
+    follow_advice(world)
+    world.cluster.wait(
+        f"{target.name} to vote", lambda: world.member_status(target)["role"] in ("leader", "follower"), every=1
+    )

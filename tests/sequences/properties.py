@@ -39,10 +39,12 @@ def follow_advice(world: World) -> None:
     machines = world.rng.sample(cluster.listed, len(cluster.listed))
     rounds: Counter[tuple[Node, tuple[str, ...]]] = Counter()
     executed: list[str] = []
+    latest: dict[Node, Json] = {}
 
     def attempt() -> bool:
         # Members that have refused to start stay stopped for a round, so that their machines can give advice.
         statuses = collect_statuses(world, machines)
+        latest.update(statuses)
         if all(status["state"] == "healthy" for status in statuses.values()):
             if stopped := [node.name for node in machines if not is_running(node)]:
                 raise Failure(f"status is wrongly healthy: {stopped} are not running")
@@ -68,13 +70,16 @@ def follow_advice(world: World) -> None:
                 world.recover(node, *command)
                 rounds.clear()
         cluster.start_stopped()
-        raise Unanswered("".join(f"\n  on {node.name}: {summary(status)}" for node, status in statuses.items()))
+        raise Unanswered("".join(f"\n  on {node.name}: {summary(status)}" for node, status in latest.items()))
 
     cluster.wait("a healthy status", attempt, every=1)
 
 
 def collect_statuses(world: World, machines: list[Node]) -> dict[Node, Json]:
-    """Asks every machine, unless the first one only says to wait. That one then moves to the end of the list."""
+    """Returns the statuses of all machines.
+
+    If the first machine is unhealthy and advises no command, returns only its status, and moves it to the end.
+    """
     first, *others = machines
     status = status_or_error(world, first)
     # Each status contacts all members, so complete rounds would take most of a sequence's CPU time.
@@ -115,7 +120,12 @@ def check_writes(world: World) -> None:
     ledger = world.ledger
     if world.fallback and world.is_loss_announced:
         # An announced loss affects all members alike, so only one of them decides what is excused.
-        ledger.excuse(read(world, world.any_member()), world.fallback, world.earlier_clusters)
+        node = world.any_member()
+        replaced = set(world.earlier_clusters)
+        if world.layout.is_server:
+            # The cluster that has survived a split brain, or a recovery that was canceled, may lose nothing.
+            replaced.discard(world.cluster.call(node, "kv/range", {"key": "AA=="})["header"]["cluster_id"])
+        ledger.excuse(read(world, node), world.fallback, replaced)
         world.restore_points.clear()
     for node in world.cluster.serving():
         ledger.verify(node, read(world, node))
@@ -177,13 +187,19 @@ def check_backup(world: World, revision: int) -> None:
         status = world.status(world.any_member())
         if status["state"] != "healthy" or status["backup"]["lag_seconds"] != 0:
             raise Unanswered(f"{summary(status)}; {status['backup']}")
-        restored = restored_revision(world)
-        false_reports += restored < revision
+        try:
+            restored = restored_revision(world)
+            problem = f"it restores revision {restored} instead of {revision}" if restored < revision else None
+        except Unanswered as error:
+            problem = str(error)
+        false_reports += problem is not None
         if false_reports > MAX_OUTDATED_REPORTS:
-            raise Failure(f"the current backup is incomplete: it restores revision {restored} instead of {revision}")
-        return restored >= revision
+            raise Failure(f"the current backup is incomplete: {problem}")
+        return problem is None
 
     world.cluster.wait("a current backup", attempt, every=1)
+    if false_reports:
+        world.ledger.exemptions["reports of a current backup that predated the last write"] += false_reports
 
 
 def restored_revision(world: World) -> int:
@@ -192,8 +208,9 @@ def restored_revision(world: World) -> int:
         return world.backed_up_revision()
     file = cluster.home / "restored.db"
     file.unlink(missing_ok=True)
-    if cluster.run("backup", "restore", cluster.backup, "--key-file", cluster.key_file, "--file", file, code=None).code:
-        return 0
+    output = cluster.run("backup", "restore", cluster.backup, "--key-file", cluster.key_file, "--file", file, code=None)
+    if output.code != 0:
+        raise Unanswered(output.text)
     revision = int(cluster.run("snapshot", "status", file, "-w", "json").json["revision"])
     # A snapshot file stores its keys as they are. The step `drill` reads a restored backup with a client.
     stored = {int(number) for number in re.findall(rb"write/(\d+)", file.read_bytes())}

@@ -5,12 +5,13 @@ from collections import Counter
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from subprocess import TimeoutExpired
 
 import accident_steps  # noqa: F401 - It registers its steps, and those of `operator_steps`.
 from bootstrap import bootstrap
 from installation import Installation, Programs
-from launcher import Failure, interrupted
-from layouts import Layout
+from launcher import Failure, Unanswered, interrupted
+from layouts import Layout, require_one_of
 from machine_network import private_network
 from properties import check_all, follow_advice
 from steps import STEPS
@@ -26,8 +27,18 @@ class Sequence:
 
     @classmethod
     def parse(cls, text: str) -> "Sequence":
-        layout, *steps = text.split()
-        return cls(Layout.parse(layout), tuple((name, int(seed)) for name, seed in (it.split(":") for it in steps)))
+        first, *words = text.split() or [""]
+        layout = Layout.parse(first)
+        steps = []
+        for word in words:
+            name, _, seed = word.partition(":")
+            require_one_of("step", name, sorted(STEPS))
+            if not STEPS[name].applies_to(layout):
+                raise ValueError(f"the step {name} does not apply to {layout}; see its `@step` for what it needs")
+            if not seed.isdecimal():
+                raise ValueError(f"{word!r} has no seed; write {name}:1, for example")
+            steps.append((name, int(seed)))
+        return cls(layout, tuple(steps))
 
     def __str__(self) -> str:
         return " ".join([str(self.layout), *(f"{name}:{seed}" for name, seed in self.steps)])
@@ -45,7 +56,7 @@ class Outcome:
 
     def __str__(self) -> str:
         commands = "".join(f"\n  {line}" for line in self.transcript)
-        return f"{self.failure}{commands}\nRepeat it with --sequence '{self.sequence}'"
+        return f"{self.failure}{commands}\nRepeat it with the same binaries and --sequence '{self.sequence}'"
 
     def fails_like(self, other: "Outcome") -> bool:
         """The text before the first colon names the property."""
@@ -63,6 +74,7 @@ def run(sequence: Sequence, programs: Programs, logs: Path | None = None) -> Out
             replace(sequence, steps=()), transcript=cluster.transcript, exemptions=world.ledger.exemptions
         )
         try:
+            cluster.transcript.append("# bootstrap")
             bootstrap(world)
             follow_advice(world)
             check_all(world)
@@ -77,8 +89,9 @@ def run(sequence: Sequence, programs: Programs, logs: Path | None = None) -> Out
                 world.ledger.is_split = False
                 check_all(world)
                 cluster.check()
-        except (Failure, AssertionError) as error:
-            outcome.failure = str(error)
+        # The last three mean that a command has hung, or has printed something unexpected.
+        except (Failure, Unanswered, AssertionError, TimeoutExpired, KeyError, ValueError) as error:
+            outcome.failure = str(error) if isinstance(error, Failure) else f"{type(error).__name__}: {error}"
             outcome.logs = cluster.last_lines()
             if logs:
                 cluster.save_logs(logs)
@@ -88,6 +101,8 @@ def run(sequence: Sequence, programs: Programs, logs: Path | None = None) -> Out
 
 def shorten(failed: Outcome, programs: Programs) -> Outcome:
     """Removes each earlier step without which the sequence fails in the same way."""
+    if len(failed.sequence.steps) < 2:
+        return failed
     alone = run(replace(failed.sequence, steps=failed.sequence.steps[-1:]), programs)
     if alone.fails_like(failed):
         return alone

@@ -54,9 +54,9 @@ class World:
         """Chooses a running member that stores data."""
         return self.rng.choice(self.cluster.serving())
 
-    def write(self, nodes: list[Node] | None = None) -> None:
+    def write(self, nodes: list[Node] | None = None) -> set[int]:
         node = self.rng.choice([node for node in nodes or self.cluster.serving() if not node.is_witness])
-        self.cluster.wait(f"a write through {node.name}", lambda: self.ledger.write(node), every=0.5)
+        return self.cluster.wait(f"a write through {node.name}", lambda: self.ledger.write(node), every=0.5)
 
     def save_snapshot(self) -> None:
         self.snapshot.unlink(missing_ok=True)
@@ -71,6 +71,13 @@ class World:
         if not output.stdout:
             raise Unanswered(f"status fails on {node.name}: {output.text}")
         return output.json
+
+    def member_status(self, node: Node) -> Json:
+        """The entry for this member in the status of any member."""
+        for member in self.status(self.any_member())["members"]:
+            if member["name"] == node.name and member["id"]:
+                return dict(member)
+        raise Unanswered(f"status does not list {node.name}")
 
     def expect_problem(self, among: list[Node] | None = None, cause: str | None = None) -> None:
         """Waits until `status` has noticed a fault that the step has injected."""
