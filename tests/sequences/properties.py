@@ -55,6 +55,9 @@ def follow_advice(world: World) -> None:
             # A follower lists a removed member until its next health report.
             if removed := world.roles.keys() - names:
                 raise Unanswered(f"status still lists {sorted(removed)}")
+            # The same holds for the role of a member that has just been promoted.
+            if {"learner", "voter"} & set(world.roles.values()):
+                raise Unanswered(f"the roles have not settled: {world.roles}")
             return True
 
         rounds.update(
