@@ -168,10 +168,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         }
         None => ServerProcess::new(config.clone(), options, members_file.clone())?,
     };
-    member
-        .config()
-        .check()
-        .inspect_err(|error| recording::after_refusal(&settings, &config.data_dir, error))?;
+    recording::check_config(&settings, &member.config())?;
     log_settings(&member.config());
     let supervisor = SystemdNotifier::from_environment();
     let mut stop = pin!(stop);

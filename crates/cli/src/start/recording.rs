@@ -5,7 +5,7 @@
 use super::Options;
 use crate::local_member::LocalMember;
 use crate::settings_file::{self, Settings};
-use quorate_server::{ConfigError, Server, ServerProcess, StartError, StartOptions};
+use quorate_server::{ConfigError, Server, ServerConfig, ServerProcess, StartError, StartOptions};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -43,12 +43,15 @@ pub(super) fn after_start(settings: &Settings, data_dir: &Path, started: &Result
     }
 }
 
-/// Records the settings of a lone member that has lost its data. It cannot start before `quorate recover` has run.
-pub(super) fn after_refusal(settings: &Settings, data_dir: &Path, error: &ConfigError) {
+/// Checks the configuration. A lone member that has lost its data fails this check until `quorate recover` has run, so
+/// its settings are recorded.
+pub(super) fn check_config(settings: &Settings, config: &ServerConfig) -> Result<(), ConfigError> {
+    let checked = config.check();
     // A missing directory is more likely a wrong path or a volume that is not mounted.
-    if matches!(error, ConfigError::NobodyToJoin(_)) && data_dir.is_dir() {
-        settings.record_if_vacant(data_dir);
+    if matches!(checked, Err(ConfigError::NobodyToJoin(_))) && config.data_dir.is_dir() {
+        settings.record_if_vacant(&config.data_dir);
     }
+    checked.map(drop)
 }
 
 impl Options {
