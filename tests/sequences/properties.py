@@ -39,12 +39,10 @@ def follow_advice(world: World) -> None:
     machines = world.rng.sample(cluster.listed, len(cluster.listed))
     rounds: Counter[tuple[Node, tuple[str, ...]]] = Counter()
     executed: list[str] = []
-    latest: dict[Node, Json] = {}
 
     def attempt() -> bool:
         # Members that have refused to start stay stopped for a round, so that their machines can give advice.
-        statuses = collect_statuses(world, machines)
-        latest.update(statuses)
+        statuses = {node: status_or_error(world, node) for node in machines}
         if all(status["state"] == "healthy" for status in statuses.values()):
             if stopped := [node.name for node in machines if not is_running(node)]:
                 raise Failure(f"status is wrongly healthy: {stopped} are not running")
@@ -61,9 +59,7 @@ def follow_advice(world: World) -> None:
             return True
 
         rounds.update(
-            (node, command)
-            for node, status in statuses.items()
-            if (command := advised_command(world, status)) is not None
+            (node, command) for node in machines if (command := advised_command(world, statuses[node])) is not None
         )
         for (node, command), count in rounds.most_common(1):
             if count >= ROUNDS_BEFORE_ACTING:
@@ -73,23 +69,9 @@ def follow_advice(world: World) -> None:
                 world.recover(node, *command)
                 rounds.clear()
         cluster.start_stopped()
-        raise Unanswered("".join(f"\n  on {node.name}: {summary(status)}" for node, status in latest.items()))
+        raise Unanswered("".join(f"\n  on {node.name}: {summary(status)}" for node, status in statuses.items()))
 
     cluster.wait("a healthy status", attempt, every=1)
-
-
-def collect_statuses(world: World, machines: list[Node]) -> dict[Node, Json]:
-    """Returns the statuses of all machines.
-
-    If the first machine is unhealthy and advises no command, returns only its status, and moves it to the end.
-    """
-    first, *others = machines
-    status = status_or_error(world, first)
-    # Each status contacts all members, so complete rounds would take most of a sequence's CPU time.
-    if status["state"] != "healthy" and advised_command(world, status) is None:
-        machines[:] = [*others, first]
-        return {first: status}
-    return {first: status} | {node: status_or_error(world, node) for node in others}
 
 
 def status_or_error(world: World, node: Node) -> Json:
