@@ -91,7 +91,8 @@ def run(sequence: Sequence, programs: Programs, logs: Path | None = None) -> Out
                 cluster.check()
         # The last three mean that a command has hung, or has printed something unexpected.
         except (Failure, Unanswered, AssertionError, TimeoutExpired, KeyError, ValueError) as error:
-            outcome.failure = str(error) if isinstance(error, Failure) else f"{type(error).__name__}: {error}"
+            has_message = isinstance(error, Failure | AssertionError)
+            outcome.failure = str(error) if has_message else f"{type(error).__name__}: {error}"
             outcome.logs = cluster.last_lines()
             if logs:
                 cluster.save_logs(logs)
