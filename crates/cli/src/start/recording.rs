@@ -1,6 +1,7 @@
 //! Decides when a member records its settings, and turns recorded settings back into a configuration.
 //!
-//! A start that is rejected because of its flags records nothing, so it cannot replace correct settings.
+//! A start that is rejected because of its flags records nothing, so it cannot replace correct settings. The exception
+//! is a lone member whose directory has no data, which needs its settings for `quorate recover`.
 
 use super::Options;
 use crate::local_member::LocalMember;
