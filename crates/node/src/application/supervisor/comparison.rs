@@ -444,7 +444,7 @@ fn pause_after(work: u64) -> Duration {
 const NEW_FORMAT_ADVICE: &str = "no majority has agreed since the embedded store's implementation changed, so \
                                  all members keep serving. To resolve this, run a command that sets the data \
                                  that the previous implementation did not replicate. For SQLite, use the \
-                                 statements in step 3 of \"Moving the cluster\" in the manual";
+                                 statements in step 3 of \"Moving the cluster\" in the changelog";
 
 const LEAST_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a check, per value in the state. Hashing a value takes about a thousandth of this.

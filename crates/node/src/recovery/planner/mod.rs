@@ -49,6 +49,11 @@ pub(super) fn plan(survey: &Survey, intent: &Intent) -> Result<Plan, PlanError> 
 /// # Errors
 /// See [`plan`](super::plan).
 pub fn start_over(survey: &Survey, intent: &Intent) -> Result<Plan, PlanError> {
+    fulfill(survey, intent, None)
+}
+
+/// Plans `intent`. When a plan is revised, `confirmed` is the action that the operator has agreed to.
+fn fulfill(survey: &Survey, intent: &Intent, confirmed: Option<&Action>) -> Result<Plan, PlanError> {
     // A busy member may have the newest data without reporting it.
     if let Some((name, _)) = survey
         .reports
@@ -61,7 +66,7 @@ pub fn start_over(survey: &Survey, intent: &Intent) -> Result<Plan, PlanError> {
 
     let mut plan = match intent {
         Intent::Repair => repair(survey, &histories),
-        Intent::Keep(id) => keep(survey, &histories, id),
+        Intent::Keep(id) => keep(survey, &histories, id, confirmed),
         Intent::PointInTime(_) => point_in_time(survey, &histories),
         Intent::Replace(name) => replace(survey, serving_history(survey, &histories)?, name),
         Intent::Switchover(name) => sites::switchover(survey, serving_history(survey, &histories)?, name),
@@ -91,7 +96,7 @@ impl Plan {
         if is_restored && let Some(local) = survey.reports.get_mut(&survey.local) {
             local.free_bytes = None;
         }
-        start_over(&survey, &self.intent)
+        fulfill(&survey, &self.intent, Some(&self.action))
     }
 }
 
@@ -128,7 +133,12 @@ fn repair(survey: &Survey, histories: &[History]) -> Result<Plan, PlanError> {
     rebuild::plan(survey, if newest.is_empty() { &choices } else { &newest })
 }
 
-fn keep(survey: &Survey, histories: &[History], id: &SourceId) -> Result<Plan, PlanError> {
+fn keep(
+    survey: &Survey,
+    histories: &[History],
+    id: &SourceId,
+    confirmed: Option<&Action>,
+) -> Result<Plan, PlanError> {
     let unavailable = || PlanError::Unavailable(id.clone());
     // Only a lineage can be restored.
     if *id == SourceId::Backup(None) {
@@ -147,7 +157,12 @@ fn keep(survey: &Survey, histories: &[History], id: &SourceId) -> Result<Plan, P
     let other_sides = histories.iter().filter(|side| *side != history);
     let mut seen = other_sides.filter_map(|side| side.revision_seen_by_clients(histories, history));
     let would_go_back = seen.any(|revision| revision >= history.known_revision());
-    if history.is_serving(survey) && !would_go_back {
+    // A member can join the cluster on its own just before its fence arrives. The cluster may then lack a quorum, but
+    // only until that member resumes. The conditions for resuming are those of a repair.
+    let is_paused = confirmed == Some(&Action::Continue(history.cluster))
+        && check_earlier_builders(survey).is_ok()
+        && can_elect_leader(survey, history);
+    if (history.is_serving(survey) || is_paused) && !would_go_back {
         return continue_with(survey, history, BTreeSet::new()).ok_or(PlanError::Healthy);
     }
     rebuild::plan(survey, &history.newest())

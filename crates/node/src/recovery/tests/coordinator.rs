@@ -74,6 +74,31 @@ fn replacing_the_leader_waits_for_an_election() {
     assert_eq!(coordinator.stage(), Stage::Joining(OLD));
 }
 
+#[test]
+fn member_that_joins_the_kept_cluster_just_before_its_fence_resumes() {
+    let before = survey("a 1111| new serving, b 1111| new serving, c 111|, d 111|");
+    let plan = plan(
+        &before,
+        &Intent::Keep(SourceId::Member("a".to_owned(), Slot::Current)),
+    )
+    .unwrap();
+    let without_leader = |c| {
+        survey(&format!(
+            "a 1111| new leaderless, b 1111| new leaderless, c {c} fenced, d 111| fenced"
+        ))
+    };
+
+    let mut coordinator = Coordinator::new(&before, plan.clone(), 1);
+    coordinator.step(&without_leader("1111| new")).unwrap();
+    assert_eq!(coordinator.stage(), Stage::Joining(NEW));
+    assert_eq!(coordinator.plan().resuming, ["c".to_owned()].into());
+    assert_eq!(coordinator.plan().rejoining, ["d".to_owned()].into());
+
+    // If resuming would not restore the quorum, the operator must confirm a new cluster.
+    let step = Coordinator::new(&before, plan, 1).step(&without_leader("111|"));
+    assert_eq!(step, Err(Aborted::Changed));
+}
+
 /// Returns the first attempt to build a cluster from "a", which "b" then joins.
 fn confirmed() -> Coordinator {
     let mut survey = survey("a 11| leaderless, b 1| leaderless");
