@@ -36,6 +36,7 @@ class Ledger:
         # The library's client does not learn that ID, so the number of recoveries stands for it.
         self.rebuilds = 0
         self.revision = 0
+        self.settled_revision = 0
         # While this is true, the operator has knowingly caused a split brain.
         self.is_split = False
         self.exemptions: Counter[str] = Counter()
@@ -67,6 +68,12 @@ class Ledger:
                 )
         return {number}
 
+    def check_settled_revision(self, revision: int) -> None:
+        """Checks the revision that `status` reports after a step. The library's client sees no other."""
+        if revision < self.settled_revision:
+            raise Failure(f"revision went back: status reports revision {revision} after {self.settled_revision}")
+        self.settled_revision = revision
+
     def restore_point(self) -> RestorePoint:
         with self.lock:
             return RestorePoint(self.revision, frozenset(self.acknowledged))
@@ -88,6 +95,7 @@ class Ledger:
     def load(self) -> Iterator[None]:
         """Keeps writing through all members. The library application has too few numbers for that."""
         stopped = threading.Event()
+        written = threading.Event()
 
         def keep_writing(turn: int) -> None:
             sessions: dict[str, Session] = {}
@@ -102,6 +110,7 @@ class Ledger:
                         session.tls = node.tls
                     try:
                         self.write(session)
+                        written.set()
                     except Unanswered:
                         continue
                     except (KeyError, ValueError) as error:
@@ -115,6 +124,10 @@ class Ledger:
             client.start()
         try:
             yield
+            # Clients that cannot write to the healed cluster would leave the steps without writes to lose.
+            written.clear()
+            if self.cluster.layout.is_server:
+                self.cluster.wait("a write by a background client", written.is_set)
         finally:
             stopped.set()
             for client in clients:

@@ -25,6 +25,7 @@ def check_all(world: World) -> None:
     check_credentials(world)
     world.write()
     revision = wait_until_replicated(world)
+    world.ledger.check_settled_revision(revision)
     if world.layout.has("backup"):
         check_backup(world, revision)
     world.restore_points.append(RestorePoint(revision, frozenset(world.ledger.acknowledged)))

@@ -3,6 +3,7 @@
 import itertools
 import os
 import random
+import re
 import shutil
 from pathlib import Path
 
@@ -71,6 +72,13 @@ def test_sequence(pytestconfig, programs, seed, sequence, record_property):
 def test_a_block_of_seeds_covers_every_combination():
     sequences = itertools.islice(generate(random.Random(1), LAYOUTS, 10), BLOCK)
     assert applicable(LAYOUTS) == set().union(*map(covered, sequences))
+
+
+def test_the_sample_of_ci_has_every_kind_of_deployment(pytestconfig):
+    steps = (pytestconfig.rootpath / ".ci/steps.sh").read_text()
+    first, count, length = map(int, re.search(r"sequences (\d+) (\d+) .*--steps=(\d+)", steps).groups())
+    layouts = [layout for layout in LAYOUTS if not layout.has("mixed")]
+    assert {draw(seed, layouts, length).layout.kind for seed in range(first, first + count)} == set(KINDS)
 
 
 def test_shortening_keeps_only_the_steps_that_cause_the_failure(monkeypatch):
