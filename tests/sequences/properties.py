@@ -54,8 +54,8 @@ def follow_advice(world: World) -> None:
             # A follower lists a removed member until its next health report.
             if removed := world.roles.keys() - names:
                 raise Unanswered(f"status still lists {sorted(removed)}")
-            # The same holds for the role of a member that has just been promoted.
-            if {"learner", "voter"} & set(world.roles.values()):
+            # The same holds for the role of a member that has just joined, or has just been promoted.
+            if set(world.roles.values()) - {"leader", "follower", "witness", "standby"}:
                 raise Unanswered(f"the roles have not settled: {world.roles}")
             return True
 
