@@ -173,14 +173,14 @@ class Installation(Cluster):
         return run_command(command, self.variables(), code=code)
 
     def administer(self, *arguments: str | Path, done: str | None = None) -> Output:
-        """Repeats a command until it succeeds, or fails with the text that shows that an earlier attempt has."""
+        """Repeats a command until it succeeds, or its error matches `done`, which shows that an earlier attempt has."""
         command = re.sub(r" --endpoints .*", "", " ".join(map(str, arguments)))
         self.transcript.append(f"quorate {command}")
 
         def attempt() -> Output:
             output = self.run(*arguments, code=None)
             assert "Usage:" not in output.stderr, output.stderr
-            if output.code != 0 and not (done and done in output.text):
+            if output.code != 0 and not (done and re.search(done, output.text)):
                 raise Unanswered(output.text)
             return output
 

@@ -44,7 +44,8 @@ def join_unmanaged(world: World, node: Node) -> None:
     cluster.listed = [*cluster.listed, node]
     cluster.distribute()
     cluster.start(node)
-    cluster.administer("ctl", "member", "promote", member_id(world, node), *flags, done="can only promote a learner")
+    # The error for a learner that has not caught up starts with the same words.
+    cluster.administer("ctl", "member", "promote", member_id(world, node), *flags, done="a learner member$")
 
 
 @step()
