@@ -26,9 +26,7 @@ def test_migration_continues_after_all_certificates_are_replaced(new_migration: 
 
     assert_same_data(migration)
     # The proxy renews etcd's leases over its own connection. Its failure would block the next cutover.
-    # That connection reloads its files, unless the proxy has noticed the outage and opens a new one.
-    reconnections = ("reloaded TLS certificates", "cannot use etcd to renew leases")
-    migration.wait("the proxy to reconnect", lambda: any(words in proxy.log() for words in reconnections))
+    migration.wait_for_log(proxy, "reloaded TLS certificates")
     migration.wait_until_ready()
     migration.rollback()
     migration.cutover()
