@@ -23,7 +23,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
     add = parser.getgroup("backup", "backup scenarios").addoption
     add("--store", action="append", choices=["directory", "s3", "azure"], help="use only this store (repeatable)")
-    add("--old-quorate", metavar="PATH", help="binary of an earlier release; .ci/steps.sh shows which one each suite needs")
+    add("--old-quorate", metavar="PATH", help="binary of the earlier release that .ci/steps.sh names for the suite")
     add("--long", action="store_true", help="apply more load and enforce time limits; needs an idle machine")
     add("--restores", type=positive, metavar="N", help="restores per history (default: 6, or 250 with --long)")
 

@@ -95,8 +95,19 @@ fn member_that_joins_the_kept_cluster_just_before_its_fence_resumes() {
     assert_eq!(coordinator.plan().rejoining, ["d".to_owned()].into());
 
     // If resuming would not restore the quorum, the operator must confirm a new cluster.
-    let step = Coordinator::new(&before, plan, 1).step(&without_leader("111|"));
+    let step = Coordinator::new(&before, plan.clone(), 1).step(&without_leader("111|"));
     assert_eq!(step, Err(Aborted::Changed));
+
+    // Resuming is also unsafe if an unreachable member may be running a cluster of an earlier attempt.
+    let mut with_builder = without_leader("1111| new");
+    let fence = with_builder.reports.get_mut("c").unwrap().fence.as_mut().unwrap();
+    fence.builders.insert((attempt(0), "e".to_owned()));
+    let step = Coordinator::new(&before, plan.clone(), 1).step(&with_builder);
+    assert!(step.is_err(), "{step:?}");
+
+    // If the operator has not confirmed that the cluster continues, `--keep` builds a new one.
+    let unconfirmed = start_over(&without_leader("1111| new"), &plan.intent).unwrap();
+    assert!(unconfirmed.rebuild().is_some(), "{unconfirmed:?}");
 }
 
 /// Returns the first attempt to build a cluster from "a", which "b" then joins.
