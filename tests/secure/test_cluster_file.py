@@ -149,8 +149,16 @@ def test_backup_commands_suggest_cluster_file_as_key_file(secure: SecureCluster)
     (a,) = secure.bootstrap("a", backup=True)
     secure.wait_for_backup(secure.write(a))
     a.stop()
-    for command in (["list"], ["verify"], ["restore", "--file", "restored.db"], ["restore", "--data-dir", "restored"]):
+    commands = (["list"], ["verify"], ["restore", "--file", "restored.db"], ["restore", "--data-dir", "restored"])
+
+    elsewhere = secure.file.rename(secure.file.with_name("elsewhere.conf"))
+    for command in commands:
         assert "--key-file cluster.conf" in secure.refusal("backup", *command, secure.backup_directory)
+
+    # A cluster file in the current directory supplies the key.
+    elsewhere.rename(secure.file)
+    for command in commands:
+        secure.run("backup", *command, secure.backup_directory)
 
 
 @pytest.mark.parametrize("encoding", [pytest.param("utf-8-sig", marks=pytest.mark.quick), "utf-16"])
