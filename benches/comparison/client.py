@@ -10,22 +10,30 @@ import threading
 from .clusters import ZooKeeperCluster
 from .process import Failure, cpu_seconds, device_bytes_written, resident_bytes, spawn, wait_until
 
+GO_WORKLOADS = ("put", "range")
+
 
 class Client:
-    """A running `quorate bench`, or its twin for ZooKeeper. Keyword arguments become its flags."""
+    """A running `quorate bench`, or its twin in Go or for ZooKeeper. Keyword arguments become its flags."""
 
-    def __init__(self, cluster, workload, **flags):
+    def __init__(self, cluster, workload, expects_failover=False, **flags):
         self.cluster = cluster
         self.progress = None
         self.samples = []
         self.complaint = ""
         flags = {"conns": math.ceil(flags.get("clients", 1) / 10), "timeout": "20s", **flags}
-        flags |= {"endpoints": cluster.endpoints(), "output": "json", "progress": "json"}
+        flags["endpoints"] = cluster.endpoints()
+        if cluster.system.go_client and workload in GO_WORKLOADS:
+            program = [cluster.system.go_client]
+            flags["balance"] = expects_failover
+        else:
+            program = cluster.system.client
+            flags |= {"output": "json", "progress": "json"}
         words = [
             f"--{name.replace('_', '-')}" + ("" if value is True else f"={value}") for name, value in flags.items()
         ]
-        words += cluster.tls.client_flags() if cluster.tls else []
-        self.process = spawn([*cluster.system.client, workload, *words], stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        words += cluster.client_tls.client_flags() if cluster.client_tls else []
+        self.process = spawn([*program, workload, *words], stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         self.reader = threading.Thread(target=self._follow, daemon=True)
         self.reader.start()
 
@@ -64,7 +72,8 @@ class Client:
 
     def _follow(self):
         for line in self.process.stderr:
-            if not line.startswith("{"):
+            # The Go client also logs its failed requests as JSON.
+            if not line.startswith("{") or '"phase":' not in line:
                 self.complaint += line
             elif (progress := json.loads(line))["phase"] == "load":
                 # A member may be killed at any moment.
@@ -96,7 +105,7 @@ def measure(cluster, workload, seconds, **flags):
     with Client(cluster, workload, duration=f"{seconds:f}s", **flags) as client:
         figures = client.figures(exit_timeout=90 + seconds)
         if figures["failed"]:
-            raise Failure(client.complaint)
+            raise Failure(client.complaint or str(figures["errors"]))
         return figures
 
 

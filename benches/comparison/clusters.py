@@ -14,11 +14,11 @@ import time
 from pathlib import Path
 
 from .process import Failure, cpu_seconds, spawn, wait_until
-from .tls import Certificates
 
 HOST = "127.0.0.1"
 # These are below the ports of outgoing connections, so a member finds its own free when it restarts.
-PORTS = itertools.cycle(random.sample(range(20_000, 32_000), 12_000))
+# They are even, so a member can also use the next one.
+PORTS = itertools.cycle(random.sample(range(20_000, 32_000, 2), 6_000))
 
 
 def free_port():
@@ -39,16 +39,21 @@ class Cluster:
         self.ports = [{use: free_port() for use in ("client", "peer", "election")} for _ in self.members]
         self.directory = Path(tempfile.mkdtemp(prefix=f"{system.name}-", dir=parent))
         self.logs = self.directory
-        self.tls = Certificates(self.directory, HOST) if system.has_tls else None
+        # The credentials of the members and of this script, and those of the load generator.
+        self.tls = self.client_tls = None
+        # The headers of this script's HTTP requests.
+        self.headers = {}
         self.processes = {}
         # The figures of writing the keys for lists, once they are there.
         self.loaded = None
 
     def __enter__(self):
         try:
+            self.prepare()
             for member in self.members:
                 self.start(member)
             self.wait_until_ready()
+            self.initialize()
         except BaseException:
             self.__exit__()
             raise
@@ -58,6 +63,12 @@ class Cluster:
         for member in list(self.processes):
             self.kill(member)
         shutil.rmtree(self.directory, ignore_errors=True)
+
+    def prepare(self):
+        """Runs before the first member starts."""
+
+    def initialize(self):
+        """Runs once all members serve for the first time."""
 
     def start(self, member):
         with open(self.logs / f"{member}.log", "a") as log:
@@ -138,7 +149,7 @@ class EtcdCluster(Cluster):
         else:
             connection = http.client.HTTPConnection(self.address(member), timeout=30)
         with contextlib.closing(connection):
-            connection.request(*(("GET", path) if body is None else ("POST", path, json.dumps(body))))
+            connection.request(*(("GET", path) if body is None else ("POST", path, json.dumps(body), self.headers)))
             response = connection.getresponse()
             text = response.read().decode()
         if response.status != 200:

@@ -21,6 +21,8 @@ OURS = {
         ["--manifest-path", "benches/peers/Cargo.toml", "--target-dir", PEERS_TARGET],
     ),
 }
+# Debian's Go packages are sources in one tree, without modules.
+GO_PATH = Path("/usr/share/gocode")
 # The packages that ZooKeeper's server loads without TLS and its web pages, with their jars.
 ZOOKEEPER_JARS = {
     "libzookeeper-java": ["zookeeper", "zookeeper-jute"],
@@ -50,6 +52,16 @@ def ours(name, options):
     if not path.exists():
         raise Failure(f"{path} is missing: run `{' '.join(command)}`")
     return path
+
+
+def go_client():
+    """The load generator that uses etcd's Go client."""
+    if not shutil.which("go") or not (GO_PATH / "src/go.etcd.io/etcd/clientv3").exists():
+        raise Failure("--headline needs etcd's Go client: install Debian's golang-go and golang-etcd-server-dev")
+    program = TOOLS / "go_client"
+    variables = {"GO111MODULE": "off", "GOPATH": str(GO_PATH), "GOFLAGS": ""}
+    run(["go", "build", "-o", program], cwd=ROOT / "benches/go_client", **variables)
+    return program
 
 
 def version(program):

@@ -27,8 +27,8 @@ def parse():
         parser.set_defaults(etcd=etcd, rounds=1, seconds=0.2, jvm_warm_up=1, no_plots=True)
         parser.set_defaults(parts=["servers"], workloads=workloads)
     if options.headline:
-        systems = ["quorate", "etcd"]
-        parser.set_defaults(parts=["servers"], workloads=list(HEADLINE), no_plots=True)
+        systems = [name for name in systems if name in ("quorate", "baseline", "etcd")]
+        parser.set_defaults(parts=["servers"], workloads=[name for name, _ in HEADLINE.values()], no_plots=True)
     if options.scenarios:
         systems = [name for name in systems if name in ("quorate", "baseline", "etcd")]
         parser.set_defaults(parts=["simulated"], rounds=1)
@@ -36,6 +36,10 @@ def parse():
     options = parser.parse_args()
     if "baseline" in options.systems + options.growth_systems and not options.baseline:
         parser.error("the system baseline needs its program: give --baseline")
+    if options.headline and not set(options.workloads) <= {name for name, _ in HEADLINE.values()}:
+        parser.error("--headline supports only the workloads of its table: remove the others from --workloads")
+    if options.headline and (options.parts != ["servers"] or {"zookeeper", "empty"} & set(options.systems)):
+        parser.error("--headline compares only the servers of Quorate and etcd: remove --parts and other --systems")
     if options.tls and {"zookeeper", "empty"} & set(options.systems):
         parser.error("--tls is for Quorate and etcd only: add --headline, or name them in --systems")
     if options.scenarios and (options.tls or options.headline or options.parts != ["simulated"]):
@@ -67,7 +71,7 @@ def define():
         metavar="S",
         help="ZooKeeper's warm-up (default: %(default)s)",
     )
-    add("--headline", action="store_true", help="measure and print only the first table of docs/6-reference/performance.md")
+    add("--headline", action="store_true", help="measure the first table of the performance page with etcd's Go client")
     add(
         "--simulated",
         dest="scenarios",
@@ -77,7 +81,7 @@ def define():
         metavar="LIST",
         help=f"run one round on simulated disks and networks, as root: some of {', '.join(SCENARIOS)} (default: all)",
     )
-    add("--tls", action="store_true", help="use mutual TLS for clients and between members; needs OpenSSL 3")
+    add("--tls", action="store_true", help="compare `quorate init` with etcd under mutual TLS and authentication")
     add("--quick", action="store_true", help="a smoke run of Quorate and the installed etcd, without plots")
     add("--quorate", type=program, metavar="BINARY", help="measure this Quorate instead of building one")
     add("--baseline", type=program, metavar="BINARY", help="measure another Quorate too")

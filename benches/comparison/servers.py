@@ -23,7 +23,8 @@ def compare(systems, options, results):
 def take_turn(system, group, number, clusters, results):
     options = clusters.options
     for name, workload in WORKLOADS.items():
-        if name not in options.workloads or workload.group != group or system.cluster not in workload.clusters:
+        applies = workload.group == group and issubclass(system.cluster, workload.clusters)
+        if name not in options.workloads or not applies:
             continue
         cluster = None
         with results.step("servers", system.name, name, number) as figures:

@@ -1,9 +1,11 @@
 """The systems that can be compared."""
 
 from dataclasses import dataclass
+from pathlib import Path
 
 from . import install
 from .clusters import EmptyServer, EtcdCluster, ZooKeeperCluster
+from .secure_clusters import AuthenticatingEtcdCluster, InitCluster
 
 NAMES = ["quorate", "baseline", "etcd", "etcd-debian", "zookeeper", "empty"]
 
@@ -15,16 +17,19 @@ class System:
     cluster: type
     server: list
     client: list
-    has_tls: bool = False
+    # If set, this program replaces `client` for puts and reads.
+    go_client: Path | None = None
 
 
 def prepare(name, options):
     """Installs or builds a system."""
     client = [options.client or options.quorate, "bench"]
+    go_client = install.go_client() if options.headline else None
+    quorate, etcd = (InitCluster, AuthenticatingEtcdCluster) if options.tls else (EtcdCluster, EtcdCluster)
     if name == "quorate":
-        return System(name, "Quorate", EtcdCluster, [options.quorate, "start"], client, options.tls)
+        return System(name, "Quorate", quorate, [options.quorate, "start"], client, go_client)
     if name == "baseline":
-        return System(name, "Quorate, baseline", EtcdCluster, [options.baseline, "start"], client, options.tls)
+        return System(name, "Quorate, baseline", quorate, [options.baseline, "start"], client, go_client)
     if name == "empty":
         return System(name, "empty gRPC server", EmptyServer, [install.ours("rig", options), "empty-server"], client)
     if name == "zookeeper":
@@ -37,4 +42,4 @@ def prepare(name, options):
         program = options.etcd or install.newer_etcd()
     else:
         program = install.debian("etcd-server") / "usr/bin/etcd"
-    return System(name, f"etcd {install.version(program)}", EtcdCluster, [program], client, options.tls)
+    return System(name, f"etcd {install.version(program)}", etcd, [program], client, go_client)

@@ -35,9 +35,9 @@ def headline(results):
     """The first table of docs/6-reference/performance.md."""
     systems = results.systems()
     rows = []
-    for name, title in HEADLINE.items():
-        metric = METRICS["gap" if name.startswith("outage") else "throughput"]
-        rows.append([title, *(spread(results, system, name, metric) for system in systems)])
+    metrics = METRICS | {"idle": IDLE}
+    for title, (name, metric) in HEADLINE.items():
+        rows.append([title, *(spread(results, system, name, metrics[metric]) for system in systems)])
     text = describe_runs(results) + table("Compared with etcd", ["Measure", *map(results.labels.get, systems)], rows)
     return text + table("Failures", ["Step", "Error"], failures(results))
 

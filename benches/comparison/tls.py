@@ -1,25 +1,28 @@
-"""Mutual TLS for a comparison: one authority, and one certificate that members and clients share."""
+"""The certificates of the clusters that `--tls` starts."""
 
 import ssl
+from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
 from .process import run
 
+NEW_CERTIFICATE = ["openssl", "req", "-x509", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
 
-class Certificates:
-    """New certificates for `host`, in `directory`."""
 
-    def __init__(self, directory: Path, host: str) -> None:
-        self.authority, self.certificate, self.key = (directory / name for name in ("ca.pem", "own.pem", "own.key"))
-        authority_key = directory / "ca.key"
-        new = ["openssl", "req", "-x509", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
-        signs = ["-addext", "keyUsage=keyCertSign"]
-        run([*new, *signs, "-subj", "/CN=authority", "-keyout", authority_key, "-out", self.authority])
-        signed = ["-CA", self.authority, "-CAkey", authority_key]
-        leaf = ["-addext", "basicConstraints=CA:FALSE", "-addext", f"subjectAltName=IP:{host}"]
-        run([*new, *signed, *leaf, "-subj", "/O=comparison", "-keyout", self.key, "-out", self.certificate])
-        self.context = ssl.create_default_context(cafile=self.authority)
-        self.context.load_cert_chain(self.certificate, self.key)
+@dataclass(frozen=True)
+class Credentials:
+    """The files with which a client or a member connects."""
+
+    authority: Path
+    certificate: Path
+    key: Path
+
+    @cached_property
+    def context(self) -> ssl.SSLContext:
+        context = ssl.create_default_context(cafile=self.authority)
+        context.load_cert_chain(self.certificate, self.key)
+        return context
 
     def server_flags(self) -> list[str]:
         files = [f"trusted-ca-file={self.authority}", f"cert-file={self.certificate}", f"key-file={self.key}"]
@@ -27,3 +30,19 @@ class Certificates:
 
     def client_flags(self) -> list[str]:
         return [f"--cacert={self.authority}", f"--cert={self.certificate}", f"--key={self.key}"]
+
+
+class Authority:
+    """A new CA, which keeps all files in `directory`."""
+
+    def __init__(self, directory: Path) -> None:
+        self.certificate, self.key = directory / "ca.pem", directory / "ca.key"
+        files = ["-keyout", self.key, "-out", self.certificate]
+        run([*NEW_CERTIFICATE, "-addext", "keyUsage=keyCertSign", "-subj", "/CN=authority", *files])
+
+    def issue(self, name: str, subject: str, host: str) -> Credentials:
+        certificate, key = self.certificate.with_stem(name), self.key.with_stem(name)
+        signed = ["-CA", self.certificate, "-CAkey", self.key]
+        leaf = ["-addext", "basicConstraints=CA:FALSE", "-addext", f"subjectAltName=IP:{host}"]
+        run([*NEW_CERTIFICATE, *signed, *leaf, "-subj", subject, "-keyout", key, "-out", certificate])
+        return Credentials(self.certificate, certificate, key)

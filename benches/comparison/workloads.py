@@ -15,6 +15,7 @@ KEYS = 10_000
 PACED = {"clients": 100, "rate": 1000}
 # A run that the comparison interrupts.
 ENDLESS = "10m"
+DURING_FAILOVER = {"expects_failover": True, "clients": 8, "conns": 8, "duration": ENDLESS}
 
 
 def saturate(workload, clients):
@@ -136,7 +137,7 @@ def outage(cluster, _options, timeout):
             cluster.start(member)
     cluster.wait_until_ready()
     leader = cluster.leader()
-    with Client(cluster, "put", clients=8, conns=8, duration=ENDLESS, timeout=timeout) as client:
+    with Client(cluster, "put", timeout=timeout, **DURING_FAILOVER) as client:
         client.wait_for(seconds=0.3, answered=100)
         cluster.kill(leader)
         return until_writes_resume(client)
@@ -146,7 +147,7 @@ def freeze(cluster, _options):
     # Quorate shortens its timeout once it has seen heartbeats for three seconds.
     time.sleep(3.5)
     leader = cluster.leader()
-    with Client(cluster, "put", clients=8, conns=8, duration=ENDLESS, timeout="100ms") as client:
+    with Client(cluster, "put", timeout="100ms", **DURING_FAILOVER) as client:
         client.wait_for(seconds=0.3, answered=100)
         cluster.processes[leader].send_signal(signal.SIGSTOP)
         return until_writes_resume(client)
@@ -200,16 +201,21 @@ WORKLOADS = {
     "outage": Workload("kill -9, clients wait", "faults", STORES, partial(outage, timeout="20s")),
     "outage-retry": Workload("kill -9, clients wait 250 ms", "faults", STORES, partial(outage, timeout="250ms")),
 }
-# The workloads of --headline, with the titles of their rows in docs/6-reference/performance.md.
+# The rows of --headline in docs/6-reference/performance.md, each with its workload and its metric.
 HEADLINE = {
-    "put-1": "Write throughput, 1 client (puts/s)",
-    "put-100": "Write throughput, 100 clients (puts/s)",
-    "put-1000": "Write throughput, 1000 clients (puts/s)",
-    "get-1": "Linearizable read throughput, 1 client (reads/s)",
-    "get-100": "Linearizable read throughput, 100 clients (reads/s)",
-    "get-1000": "Linearizable read throughput, 1000 clients (reads/s)",
-    "outage": "Failover time after the leader is killed (ms)",
-    "outage-retry": "Failover time when clients retry on another member after 250 ms (ms)",
+    "Write throughput, 1 client (puts/s)": ("put-1", "throughput"),
+    "Write throughput, 100 clients (puts/s)": ("put-100", "throughput"),
+    "Write throughput, 1000 clients (puts/s)": ("put-1000", "throughput"),
+    "Linearizable read throughput, 1 client (reads/s)": ("get-1", "throughput"),
+    "Linearizable read throughput, 100 clients (reads/s)": ("get-100", "throughput"),
+    "Linearizable read throughput, 1000 clients (reads/s)": ("get-1000", "throughput"),
+    "p99 latency of a linearizable read, 1 client (ms)": ("get-1", "p99"),
+    "CPU time per put, 1 client (µs)": ("put-1", "cpu"),
+    "CPU time per put, 100 clients (µs)": ("put-100", "cpu"),
+    "CPU time per linearizable read, 1 client (µs)": ("get-1", "cpu"),
+    "CPU usage of an idle member (% of a core)": ("idle", "idle"),
+    "Failover time after the leader is killed (ms)": ("outage", "gap"),
+    "Failover time when clients give up on a request after 250 ms (ms)": ("outage-retry", "gap"),
 }
 LISTS = ["list-10000", "list-whole", "list-500", "list-count"]
 # The settings of each group's cluster.
