@@ -56,7 +56,7 @@ tests_add_no_features() {
 # crates_with_features KINDS: lists the crates that these kinds of dependencies need, each with its features.
 crates_with_features() { cargo tree --edges "$1" --prefix none --format '{p} {f}' | sed 's/ (\*)$//' | sort -u; }
 
-# Shell, Python, JavaScript and workflow files pass their linters, except the files in .ci/lint-exempt.txt.
+# Shell, Python, JavaScript, Go and workflow files pass their linters, except the files in .ci/lint-exempt.txt.
 step_scripts() {
     needs shellcheck && check "shell" lint shell shellcheck -x
     needs_python lints ruff==0.17.8 mypy==2.5.0 types-pexpect==4.9.0.20261226 -r tests/requirements.txt && {
@@ -64,11 +64,21 @@ step_scripts() {
         check "types of Python" lint typed-python "$venv/bin/mypy" --cache-dir "$scratch/mypy" --scripts-are-modules
     }
     needs npm:nodejs,npm && check "JavaScript" lint javascript tests/browser/run.sh lint
+    needs_go_client && check "Go" lints_of_go
     needs_conda actionlint=1.7.12 && check "workflows" actionlint
 }
 
 # lint KIND COMMAND...: runs a linter on all files of that kind.
 lint() { .ci/lint-files "$1" | tr '\n' '\0' | xargs -0 "${@:2}"; }
+
+lints_of_go() {
+    local changes directory
+    changes=$(lint go gofmt -d) || return
+    [ -z "$changes" ] || { echo "$changes" && return 1; }
+    for directory in $(lint go dirname | sort -u); do
+        GO111MODULE=off GOPATH=/usr/share/gocode GOFLAGS='' go vet "./$directory" || return
+    done
+}
 
 # The library builds without the features `tls` and `archive`, and then has no crate for them.
 step_no_tls() { check "the library without TLS" builds_without_tls; }
@@ -452,8 +462,12 @@ step_instructions() { needs valgrind && build_release && check "instructions" ti
 
 # The comparison with other systems runs.
 step_comparison() {
-    build_release && check "the comparison runs" \
-        timeout 600 benches/compare --quick --systems quorate --quorate "$quorate" --out "$scratch/compare"
+    build_release || return
+    local compare=(timeout 600 benches/compare --quorate "$quorate")
+    check "the comparison runs" "${compare[@]}" --quick --systems quorate --out "$scratch/compare"
+    needs etcd:etcd-server openssl && needs_go_client || return
+    check "the headline comparison runs with TLS" "${compare[@]}" --headline --tls --etcd "$(command -v etcd)" \
+        --rounds 1 --seconds 0.2 --out "$scratch/headline"
 }
 
 ## Releases and packages
