@@ -112,16 +112,22 @@ impl List {
     }
 
     /// Returns the list, after reading its file again if that is due. A file that cannot be used changes nothing.
-    pub(crate) async fn refreshed(&self) -> Arc<Wanted> {
-        if let Some(file) = self.file.clone()
+    pub(super) fn refresh(&self) -> Arc<Wanted> {
+        if let Some(file) = &self.file
             && self.reload_throttle.is_due((), Instant::now())
         {
-            match blocking(move || file.read()).await {
+            match file.read() {
                 Ok(wanted) => self.set_if_stable(wanted),
                 Err(problem) => self.warn_of_failed_reload(&problem),
             }
         }
         self.get()
+    }
+
+    /// Calls [`Self::refresh`] on a blocking thread.
+    pub(crate) async fn refreshed(self: &Arc<Self>) -> Arc<Wanted> {
+        let list = Arc::clone(self);
+        blocking(move || list.refresh()).await
     }
 
     /// Accepts `wanted` if the previous read returned it too. A partly written file can parse as a shorter list.

@@ -1,13 +1,16 @@
-//! The task that reconciles the cluster membership with the members file while a node runs.
+//! The thread that reconciles the cluster membership with the members file while a node runs.
 //!
 //! In each *round*, it asks other processes for their status, passes the answers to `Lifecycle`, and executes the
 //! resulting actions. *Old data* is what a member moved to `set-aside` when it rejoined with a new ID. The lifecycle
 //! deletes it during a round, once it is no longer needed. See docs/internals/design/membership.md.
 //!
-//! - The task starts only if the node runs in the directory that the lifecycle examined.
+//! - The thread starts only if the node runs in the directory that the lifecycle examined.
 //! - No call to the lifecycle begins after the node has stopped. The lifecycle outlives the node, and would otherwise
 //!   apply this node's status to its successor.
 //! - A membership change applies only to the configuration from which it was computed.
+//!
+//! A round reads files, so it must not run on a worker of the caller's runtime. A task would have to hand each of its
+//! calls to a blocking thread, and those wakeups would be a noticeable part of an idle member's CPU time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,12 +18,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use quorate_connections::LogThrottle;
-use quorate_node::managed::{Actions, Examination, Lifecycle, ProcessStatus, ROUND, is_intact};
+use quorate_node::managed::{Actions, Answers, Examination, Lifecycle, ProcessStatus, ROUND, is_intact};
 use quorate_node::timeouts::LOG_PERIOD;
 use quorate_raft::{MemberInfo, NodeId, Status, Target};
-use tokio::sync::watch;
+use tokio::runtime::Handle;
+use tokio::sync::{oneshot, watch};
 
-use super::{BoundLifecycle, Managed, Shared, blocking};
+use super::{BoundLifecycle, Managed, Shared};
 use crate::PeerCredentials;
 use crate::codec::MemberContext;
 use crate::error::Stopped;
@@ -34,7 +38,7 @@ use crate::threads::{Inbox, StopSignal};
 use crate::transport::{Listed, Questioner, Requests};
 
 /// The parts of a node that its rounds need. They do not keep the node running.
-struct ReconcilerTask<M: Machine> {
+struct Rounds<M: Machine> {
     shared: Arc<Shared>,
     host: Host,
     status: watch::Receiver<Arc<Status>>,
@@ -82,7 +86,7 @@ impl Managed {
             return node.stop_signal.seal(Stopped::Removed(reason.into()));
         }
 
-        let task = ReconcilerTask {
+        let rounds = Rounds {
             shared: Arc::clone(&self.shared),
             host: node.host,
             status: node.status.clone(),
@@ -95,12 +99,18 @@ impl Managed {
             is_intact: Arc::default(),
             log_throttle: LogThrottle::once_in(LOG_PERIOD),
         };
-        let answering = self.publish_status(replica, Arc::clone(&task.is_intact));
+        let answering = self.publish_status(replica, Arc::clone(&rounds.is_intact));
         let questioner = Questioner::new(replica.peer_dialer(), self.shared.local.get().cloned());
-        tokio::spawn(async move {
-            Arc::new(task).run(questioner).await;
+        let runtime = Handle::current();
+        let work = move || {
+            Arc::new(rounds).run(&questioner, &runtime);
             drop(answering);
-        });
+        };
+        let thread = std::thread::Builder::new().name(format!("reconcile-{}", node.node));
+        if let Err(error) = thread.spawn(work) {
+            let why = format!("cannot start the thread that follows the member list: {error}");
+            node.stop_signal.fail(&why);
+        }
     }
 
     /// Lets other processes query this member's status. An in-memory process answers until the result is dropped.
@@ -139,12 +149,12 @@ impl Managed {
     }
 }
 
-impl<M: Machine> ReconcilerTask<M> {
-    /// Runs until the node stops.
-    async fn run(self: Arc<Self>, questioner: Questioner) {
+impl<M: Machine> Rounds<M> {
+    /// Runs until the node stops, or until a question finds that `runtime` has shut down.
+    fn run(self: Arc<Self>, questioner: &Questioner, runtime: &Handle) {
         let origin = Instant::now();
         let mut moved = BTreeMap::new();
-        while let Some(found) = self.round(&questioner, origin).await {
+        while let Some(found) = self.round(questioner, runtime, origin) {
             // Recording a new address requires a leader. If a quorum has moved, none can be elected unless the
             // transport dials the new addresses first.
             if found != moved {
@@ -153,39 +163,36 @@ impl<M: Machine> ReconcilerTask<M> {
                     requests.set_moved(&moved);
                 }
             }
-            tokio::time::sleep(ROUND).await;
+            std::thread::sleep(ROUND);
         }
     }
 
     /// Runs one round. Returns the new addresses of members that have moved, or `None` if the node has stopped.
-    async fn round(
+    fn round(
         self: &Arc<Self>,
         questioner: &Questioner,
+        runtime: &Handle,
         origin: Instant,
     ) -> Option<BTreeMap<NodeId, String>> {
-        let wanted = self.shared.list.refreshed().await;
-        let addresses = self.with_lifecycle({
-            let wanted = Arc::clone(&wanted);
-            move |task, lifecycle, status| {
-                if let Some(site) = task.shared.gate.take_switchover() {
-                    lifecycle.switch_over(site);
-                }
-                lifecycle.reconciler_questions(status, &wanted, origin.elapsed())
+        let wanted = self.shared.list.refresh();
+        let addresses = self.with_lifecycle(|lifecycle, status| {
+            if let Some(site) = self.shared.gate.take_switchover() {
+                lifecycle.switch_over(site);
             }
-        });
-        let answers = questioner.ask(addresses.await?).await;
+            lifecycle.reconciler_questions(status, &wanted, origin.elapsed())
+        })?;
+        let answers = ask(questioner, runtime, addresses)?;
 
         // This reads the Raft status again, because it may have changed while the answers were pending.
-        let moved = self.with_lifecycle(move |task, lifecycle, status| {
-            task.is_intact
-                .store(is_intact(&task.snapshots), Ordering::Relaxed);
+        self.with_lifecycle(|lifecycle, status| {
+            self.is_intact
+                .store(is_intact(&self.snapshots), Ordering::Relaxed);
             let actions = lifecycle.reconcile(status, &wanted, &answers, origin.elapsed());
-            task.carry_out(actions, status);
+            self.carry_out(actions, status);
             lifecycle
                 .reconciler()
                 .map(|reconciler| reconciler.moved().clone())
-        });
-        moved.await.flatten()
+        })?
     }
 
     /// Returns the lifecycle, unless the node has stopped. Taking the locked `slot` ensures that the next node cannot
@@ -197,30 +204,23 @@ impl<M: Machine> ReconcilerTask<M> {
         slot.as_mut().map(|bound| &mut bound.lifecycle)
     }
 
-    /// Calls the lifecycle on a blocking thread with the current Raft status, unless the node has stopped.
-    async fn with_lifecycle<T: Send + 'static>(
-        self: &Arc<Self>,
-        call: impl FnOnce(&Arc<Self>, &mut Lifecycle, &Status) -> T + Send + 'static,
-    ) -> Option<T> {
-        let task = Arc::clone(self);
-        let called = blocking(move || {
-            let mut slot = task.shared.lifecycle.lock();
-            let lifecycle = task.lifecycle_if_running(&mut slot)?;
-            let status = Arc::clone(&task.status.borrow());
-            Some(call(&task, lifecycle, &status))
-        });
-        called.await
+    /// Calls the lifecycle with the current Raft status, unless the node has stopped.
+    fn with_lifecycle<T>(&self, call: impl FnOnce(&mut Lifecycle, &Status) -> T) -> Option<T> {
+        let mut slot = self.shared.lifecycle.lock();
+        let lifecycle = self.lifecycle_if_running(&mut slot)?;
+        let status = Arc::clone(&self.status.borrow());
+        Some(call(lifecycle, &status))
     }
 
     /// Runs one step of the check whether old data can be deleted. The step has its own thread, so that it delays
     /// neither a round nor the node's shutdown.
     fn examine(self: &Arc<Self>, mut examination: Examination) {
-        let task = Arc::clone(self);
+        let this = Arc::clone(self);
         let work = move || {
-            let status = Arc::clone(&task.status.borrow());
-            examination.step(&status, &task.snapshots);
-            let mut slot = task.shared.lifecycle.lock();
-            if let Some(lifecycle) = task.lifecycle_if_running(&mut slot) {
+            let status = Arc::clone(&this.status.borrow());
+            examination.step(&status, &this.snapshots);
+            let mut slot = this.shared.lifecycle.lock();
+            if let Some(lifecycle) = this.lifecycle_if_running(&mut slot) {
                 lifecycle.on_examined(examination);
             }
         };
@@ -303,4 +303,16 @@ impl<M: Machine> ReconcilerTask<M> {
 
         self.inbox.propose_members(target, status);
     }
+}
+
+/// Asks other processes for their status, and blocks until they have answered. Returns `None` if `runtime` has shut
+/// down, because missing answers would make the members look unreachable.
+fn ask(questioner: &Questioner, runtime: &Handle, addresses: Vec<String>) -> Option<Answers> {
+    if addresses.is_empty() {
+        return Some(Answers::default());
+    }
+    let (sender, receiver) = oneshot::channel();
+    let questioner = questioner.clone();
+    runtime.spawn(async move { sender.send(questioner.ask(addresses).await) });
+    receiver.blocking_recv().ok()
 }
