@@ -7,6 +7,7 @@
 //! - The thread starts only if the node runs in the directory that the lifecycle examined.
 //! - No call to the lifecycle begins after the node has stopped. The lifecycle outlives the node, and would otherwise
 //!   apply this node's status to its successor.
+//! - The node's shutdown does not wait for the thread, which holds neither the directory lock nor a listener.
 //! - A membership change applies only to the configuration from which it was computed.
 //!
 //! A round reads files, so it must not run on a worker of the caller's runtime. A task would have to hand each of its
@@ -108,7 +109,7 @@ impl Managed {
         };
         let thread = std::thread::Builder::new().name(format!("reconcile-{}", node.node));
         if let Err(error) = thread.spawn(work) {
-            let why = format!("cannot start the thread that follows the member list: {error}");
+            let why = format!("cannot start the reconciler thread: {error}");
             node.stop_signal.fail(&why);
         }
     }
@@ -167,7 +168,8 @@ impl<M: Machine> Rounds<M> {
         }
     }
 
-    /// Runs one round. Returns the new addresses of members that have moved, or `None` if the node has stopped.
+    /// Runs one round. Returns the new addresses of members that have moved, or `None` if the node or `runtime` has
+    /// stopped.
     fn round(
         self: &Arc<Self>,
         questioner: &Questioner,

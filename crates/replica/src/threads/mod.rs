@@ -18,7 +18,9 @@
 //! - The loop never blocks on the log, a socket or the machine: while it does, so do its heartbeats.
 //! - The first failure sets the node's [`StopSignal`]. The loop then ends, fails all waiting requests, and ends the
 //!   other threads.
-//! - A panic in a thread ends the node the same way.
+//! - A panic in one of these threads ends the node the same way.
+//!
+//! A managed member also has a reconciler thread, which `managed/reconciling.rs` describes.
 
 mod batching;
 mod commit_delay;
