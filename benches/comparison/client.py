@@ -104,7 +104,8 @@ class Client:
 def measure(cluster, workload, seconds, **flags):
     with Client(cluster, workload, duration=f"{seconds:f}s", **flags) as client:
         figures = client.figures(exit_timeout=90 + seconds)
-        if figures["failed"]:
+        # The Go client retries a failed read, and only logs the failure.
+        if figures["failed"] or "retrying of unary invoker failed" in client.complaint:
             raise Failure(client.complaint or str(figures["errors"]))
         return figures
 

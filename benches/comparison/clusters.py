@@ -70,6 +70,9 @@ class Cluster:
     def initialize(self):
         """Runs once all members serve for the first time."""
 
+    def verify(self):
+        """Runs after each workload, and raises Failure if the cluster has left out some of its work."""
+
     def start(self, member):
         with open(self.logs / f"{member}.log", "a") as log:
             self.processes[member] = spawn(self.command(member), stdout=log, stderr=log)

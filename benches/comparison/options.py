@@ -29,6 +29,9 @@ def parse():
     if options.headline:
         systems = [name for name in systems if name in ("quorate", "baseline", "etcd")]
         parser.set_defaults(parts=["servers"], workloads=[name for name, _ in HEADLINE.values()], no_plots=True)
+    if options.headline and not options.quick:
+        # A workload must span several uploads of the continuous backup, which are two seconds apart.
+        parser.set_defaults(rounds=5, seconds=5)
     if options.scenarios:
         systems = [name for name in systems if name in ("quorate", "baseline", "etcd")]
         parser.set_defaults(parts=["simulated"], rounds=1)
@@ -62,8 +65,8 @@ def define():
     add_list("--workloads", WORKLOADS)
     add_list("--axes", AXES)
     add_list("--growth-systems", ["quorate", "baseline", "etcd", "etcd-debian"], "quorate")
-    add("--rounds", type=positive(int), default=3, metavar="N", help="turns of each system (default: %(default)s)")
-    add("--seconds", type=positive(float), default=1.5, metavar="S", help="time of a workload (default: %(default)s)")
+    add("--rounds", type=positive(int), default=3, metavar="N", help="turns of each system (default: 3, headline: 5)")
+    add("--seconds", type=positive(float), default=1.5, metavar="S", help="workload time (default: 1.5, headline: 5)")
     add(
         "--jvm-warm-up",
         type=positive(float),

@@ -3,14 +3,17 @@
 import contextlib
 import http.client
 import json
+import re
 import socket
 from typing import Any
 
 from .clusters import HOST, EtcdCluster, free_port
-from .process import run
+from .process import run, wait_until
 from .tls import Authority, Credentials
 
 ROOT_LOGIN = {"name": "root", "password": "password-of-the-comparison"}
+# A working backup uploads every two seconds.
+MAX_BACKUP_LAG_SECONDS = 3
 
 
 class AuthenticatingEtcdCluster(EtcdCluster):
@@ -58,6 +61,14 @@ class InitCluster(EtcdCluster):
 
         admin = self.directory / "admin"
         self.tls = self.client_tls = Credentials(admin / "ca.pem", admin / "client.pem", admin / "client-key.pem")
+
+    def verify(self) -> None:
+        wait_until("the backup has caught up", self.is_backed_up)
+
+    def is_backed_up(self) -> bool:
+        metrics = self.request(self.leader(), "/metrics")
+        lag = re.search(r"^quorate_backup_lag_seconds (\S+)", metrics, re.MULTILINE)
+        return lag is not None and float(lag[1]) < MAX_BACKUP_LAG_SECONDS
 
     def command(self, member: int) -> list[Any]:
         return [

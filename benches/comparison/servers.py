@@ -29,7 +29,9 @@ def take_turn(system, group, number, clusters, results):
         cluster = None
         with results.step("servers", system.name, name, number) as figures:
             cluster = clusters.get(system, group)
-            figures |= workload.run(cluster, options)
+            measured = workload.run(cluster, options)
+            cluster.verify()
+            figures |= measured
         if not figures:
             clusters.discard(system, group)
         if not cluster:

@@ -87,6 +87,7 @@ def idle(cluster, options):
     time.sleep(2 * options.seconds)
     before, seconds = used(), 5 * options.seconds
     time.sleep(seconds)
+    cluster.check_running()
     return {"idle_percent": 100 * (used() - before) / seconds / len(cluster.members), "failed": 0}
 
 
@@ -215,7 +216,7 @@ HEADLINE = {
     "CPU time per linearizable read, 1 client (µs)": ("get-1", "cpu"),
     "CPU usage of an idle member (% of a core)": ("idle", "idle"),
     "Failover time after the leader is killed (ms)": ("outage", "gap"),
-    "Failover time when clients give up on a request after 250 ms (ms)": ("outage-retry", "gap"),
+    "Failover time with a request timeout of 250 ms (ms)": ("outage-retry", "gap"),
 }
 LISTS = ["list-10000", "list-whole", "list-500", "list-count"]
 # The settings of each group's cluster.

@@ -65,7 +65,7 @@ func main() {
 	printJSON(os.Stdout, results.report())
 }
 
-// connect returns once a request has succeeded, so that the measurement includes no handshake.
+// connect returns once a request has succeeded, so that the measurement does not wait for the first connection.
 func connect(number int) (*clientv3.Client, error) {
 	config := clientv3.Config{Endpoints: strings.Split(*endpoints, ",")}
 	if !*balance {
