@@ -188,7 +188,7 @@ impl KeyFile<'_> {
     fn signing(&self, family: Family) -> Result<EncodingKey, AuthTokenError> {
         self.check_length(family)?;
         self.of(match family {
-            Family::Hmac => Ok(EncodingKey::from_secret(&self.bytes)),
+            Family::Hmac => EncodingKey::from_secret(&self.bytes),
             Family::Rsa => EncodingKey::from_rsa_pem(&self.bytes),
             Family::Ec => EncodingKey::from_ec_pem(&self.bytes),
             Family::Ed => EncodingKey::from_ed_pem(&self.bytes),
@@ -209,7 +209,7 @@ impl KeyFile<'_> {
     fn checking(&self, family: Family) -> Result<DecodingKey, AuthTokenError> {
         self.check_length(family)?;
         self.of(match family {
-            Family::Hmac => Ok(DecodingKey::from_secret(&self.bytes)),
+            Family::Hmac => DecodingKey::from_secret(&self.bytes),
             Family::Rsa => DecodingKey::from_rsa_pem(&self.bytes),
             Family::Ec => DecodingKey::from_ec_pem(&self.bytes),
             Family::Ed => DecodingKey::from_ed_pem(&self.bytes),

@@ -28,7 +28,7 @@ pub(crate) fn install() {
 /// Derives the key that verifies signatures by `private`.
 pub(crate) fn checking(algorithm: Algorithm, private: &EncodingKey) -> Result<DecodingKey, Error> {
     Ok(match secret(algorithm, private)? {
-        Secret::Hmac(_) => DecodingKey::from_secret(private.as_bytes()),
+        Secret::Hmac(_) => DecodingKey::from_secret(private.as_bytes())?,
         Secret::Rsa(pair, _) => DecodingKey::from_rsa_der(pair.public_key().as_ref()),
         Secret::Ecdsa(pair) => DecodingKey::from_ec_der(pair.public_key().as_ref()),
         Secret::Ed(pair) => DecodingKey::from_ed_der(pair.public_key().as_ref()),

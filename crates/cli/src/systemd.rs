@@ -6,7 +6,6 @@
 use anyhow::Context;
 use quorate_server::Server;
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::env;
 use std::ffi::OsString;
 use std::future::pending;
@@ -61,9 +60,9 @@ impl SystemdNotifier {
     }
 
     /// Sends the assignment that `state` returns whenever it differs from the one that was `told` last.
-    pub(crate) async fn follow(&self, mut told: String, state: impl Fn() -> String) -> Infallible {
+    pub(crate) async fn follow(&self, mut told: String, state: impl Fn() -> String) -> ! {
         if self.socket.is_none() {
-            return pending().await;
+            pending::<!>().await;
         }
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -76,9 +75,9 @@ impl SystemdNotifier {
     }
 
     /// Shows why the process waits, and sends signs of life if it has served before: a managed member may wait for long.
-    pub(crate) async fn keep_alive(&self, reason: impl Fn() -> Option<Arc<str>>) -> Infallible {
+    pub(crate) async fn keep_alive(&self, reason: impl Fn() -> Option<Arc<str>>) -> ! {
         if self.socket.is_none() {
-            return pending().await;
+            pending::<!>().await;
         }
         loop {
             if let Some(reason) = reason() {
@@ -97,10 +96,10 @@ impl SystemdNotifier {
 
     /// Sends signs of life if they are wanted. Each waits until the server's loop has turned once more, so
     /// that a node that hangs sends none.
-    pub(crate) async fn send_watchdog_pings(&self, server: &Server) -> Infallible {
+    pub(crate) async fn send_watchdog_pings(&self, server: &Server) -> ! {
         self.was_ready.set(true);
         let (Some(_), Some(timeout)) = (&self.socket, self.timeout) else {
-            return pending().await;
+            pending::<!>().await;
         };
         loop {
             server.turn().await;

@@ -4,7 +4,6 @@
 //! takes a port for the first time only while etcd listens on its private one. After the migration, the same applies
 //! at every start to the cluster that was kept, because the port may belong to that cluster by then.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -75,7 +74,7 @@ pub(crate) async fn wait_for_move(server: &Server) {
 }
 
 /// Serves each address independently, so that one that is still in use does not cut off the clients of the others.
-pub(crate) async fn serve(server: &Arc<Server>) -> Infallible {
+pub(crate) async fn serve(server: &Arc<Server>) -> ! {
     // Each connection needs two descriptors. An eighth remains for the process's own files and requests.
     let connections = (server.config.descriptor_limit / 2).min(Semaphore::MAX_PERMITS);
     let slots = &Slots {
@@ -153,7 +152,7 @@ async fn try_listen(server: &Server, address: SocketAddr) -> io::Result<Option<T
     TcpListener::from_std(socket.into()).map(Some)
 }
 
-async fn accept(server: &Arc<Server>, listener: &TcpListener, slots: &Slots) -> Infallible {
+async fn accept(server: &Arc<Server>, listener: &TcpListener, slots: &Slots) -> ! {
     let mut connections = JoinSet::new();
     loop {
         let stream = match listener.accept().await {

@@ -1,6 +1,5 @@
 //! The running proxy, and the order in which it changes its state: store, fence, report.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -89,12 +88,12 @@ impl Server {
     }
 
     /// Takes over the public addresses once etcd has left them, and serves them until the future is dropped.
-    pub fn run(self: Arc<Self>) -> BoxFuture<'static, Infallible> {
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, !> {
         // Boxed, so that the loop is compiled with this crate's optimization level instead of the caller's.
         Box::pin(self.take_over_and_serve())
     }
 
-    async fn take_over_and_serve(self: Arc<Self>) -> Infallible {
+    async fn take_over_and_serve(self: Arc<Self>) -> ! {
         listener::let_etcd_start_first(&self).await;
         listener::wait_for_move(&self).await;
         let state = self.state();
@@ -310,7 +309,7 @@ impl Server {
         joined(spawn_blocking(move || server.file.store(&state))).await
     }
 
-    async fn poll_peers(self: &Arc<Self>) -> Infallible {
+    async fn poll_peers(self: &Arc<Self>) -> ! {
         loop {
             sleep(PEER_INTERVAL).await;
             let state = self.state();

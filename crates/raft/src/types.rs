@@ -22,42 +22,51 @@ macro_rules! number {
 
 number!(
     /// The unique ID of a node in a cluster. An ID must never be reused, even after its node is removed.
-    NodeId, "n"
+    NodeId,
+    "n"
 );
 number!(
     /// The ID of a Raft group. Distinguishes replicated logs that share a process, a disk and a connection.
-    GroupId, "g"
+    GroupId,
+    "g"
 );
 number!(
     /// A Raft term: a numbered period with at most one leader (paper §5.1). Terms act as a logical clock.
     /// Term 0 precedes the first election.
-    Term, ""
+    Term,
+    ""
 );
 number!(
     /// A log index. The first entry has index 1; index 0 denotes the position before the first entry.
-    Index, ""
+    Index,
+    ""
 );
 number!(
     /// The sequence number of a disk write. Numbering begins at 1 each time the node starts.
-    WriteSeq, "w"
+    WriteSeq,
+    "w"
 );
 number!(
     /// The sequence number of a leader's heartbeat round. Numbering begins at 1 in each term (thesis §6.4).
-    Round, "r"
+    Round,
+    "r"
 );
 number!(
     /// A timestamp from the node's monotonic clock, in microseconds since an arbitrary origin. Timestamps
     /// from different nodes are not comparable.
-    Moment, "us"
+    Moment,
+    "us"
 );
 number!(
     /// A request ID assigned by the caller. It must be unique for the lifetime of the process.
-    Ticket, "t"
+    Ticket,
+    "t"
 );
 number!(
     /// A random ID generated each time a node starts. Distinguishes the node's current requests from requests
     /// sent before a restart.
-    Session, "s"
+    Session,
+    "s"
 );
 
 impl Term {

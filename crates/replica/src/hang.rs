@@ -1,6 +1,5 @@
 //! Notices a state machine that hangs in one command, and tells the operator how to get past it.
 
-use std::convert::Infallible;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use crate::CommandId;
 use crate::apply::CurrentCommand;
 
 /// Waits until `has_ended` is disconnected. Returns a message instead if one command takes too long.
-pub(crate) fn wait_or_describe(current: &CurrentCommand, has_ended: &Receiver<Infallible>) -> Option<String> {
+pub(crate) fn wait_or_describe(current: &CurrentCommand, has_ended: &Receiver<!>) -> Option<String> {
     loop {
         let entry = current.entry();
         if has_ended.recv_timeout(HUNG_AFTER) == Err(RecvTimeoutError::Disconnected) {
@@ -28,7 +27,7 @@ pub(crate) fn wait_or_describe(current: &CurrentCommand, has_ended: &Receiver<In
 }
 
 /// Logs a warning if a command of a replay hangs, until the result is dropped.
-pub(crate) fn watch_replay(current: CurrentCommand) -> Sender<Infallible> {
+pub(crate) fn watch_replay(current: CurrentCommand) -> Sender<!> {
     let (running, has_ended) = mpsc::channel();
     let watch = move || {
         if let Some(message) = wait_or_describe(&current, &has_ended) {

@@ -1,6 +1,5 @@
 //! Replaces `archive` in builds without that feature. Its type has no values, so no method is ever called.
 
-use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -40,7 +39,7 @@ impl ArchiveConfig {
         Ok(None)
     }
 
-    pub(crate) fn lookup(&self, _: &Path) -> Result<Arc<Lookup>, Infallible> {
+    pub(crate) fn lookup(&self, _: &Path) -> Result<Arc<Lookup>, !> {
         match *self {}
     }
 
@@ -48,7 +47,7 @@ impl ArchiveConfig {
         match *self {}
     }
 
-    pub(crate) fn record_restore(&self, _: ClusterId, _: u64, _: &Wanted) -> Result<(), Infallible> {
+    pub(crate) fn record_restore(&self, _: ClusterId, _: u64, _: &Wanted) -> Result<(), !> {
         match *self {}
     }
 

@@ -63,7 +63,8 @@ impl Directory {
         };
         let mut bytes = vec![0; MAX_ENTRIES * ENTRY];
         let length = file.read_at(0, &mut bytes).unwrap_or(0);
-        let segments = bytes[..length].chunks_exact(ENTRY).filter_map(|entry| {
+        let (entries, _) = bytes[..length].as_chunks::<ENTRY>();
+        let segments = entries.iter().filter_map(|entry| {
             let number = Some(get_u64(entry, 0)).filter(|number| *number <= MAX_NUMBER)?;
             let seal = Seal {
                 length: get_u64(entry, 8),

@@ -5,7 +5,6 @@
 //! The plain ports of `--listen-metrics-urls` stay open: liveness probes succeed, and readiness probes fail.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -337,7 +336,7 @@ async fn answer_probes(binding: Binding, gate: Gate) {
         let reason = gate.waiting().unwrap_or_else(|| "this member is starting".into());
         let answer = service_fn(move |request| {
             let query = request.uri().query().unwrap_or_default();
-            std::future::ready(Ok::<_, Infallible>(match request.uri().path() {
+            std::future::ready(Ok::<_, !>(match request.uri().path() {
                 "/livez" => plain(StatusCode::OK, "ok\n".to_owned()),
                 "/health" if query.contains("serializable=true") => {
                     axum::Json(serde_json::json!({ "health": "true", "reason": "" })).into_response()

@@ -146,8 +146,8 @@ mod tests {
         let once = BASE64_STANDARD_NO_PAD.encode(&file);
         for bytes in [file.as_bytes(), &utf16, once.as_bytes()] {
             let encoded = BASE64_STANDARD_NO_PAD.encode(bytes);
-            let lines = encoded.as_bytes().chunks_exact(76);
-            let lines = Vec::from_iter(lines.map(String::from_utf8_lossy));
+            let (lines, _) = encoded.as_bytes().as_chunks::<76>();
+            let lines = Vec::from_iter(lines.iter().map(|line| String::from_utf8_lossy(line)));
             assert!(contains_key_material(&lines.join("\n")));
             assert!(contains_key_material(&format!("/srv/{encoded}")));
             for line in &lines[1..] {

@@ -242,7 +242,8 @@ impl CheckpointWriter {
 
     fn encode_end(&self) -> Vec<u8> {
         let mut end = vec![0; self.chunks.len() * CHUNK_LOCATION + TRAILER];
-        for (location, buf) in self.chunks.iter().zip(end.chunks_exact_mut(CHUNK_LOCATION)) {
+        let (buffers, _) = end.as_chunks_mut::<CHUNK_LOCATION>();
+        for (location, buf) in self.chunks.iter().zip(buffers) {
             location.encode(buf);
         }
         let index_len = self.chunks.len() * CHUNK_LOCATION;
@@ -497,10 +498,8 @@ impl Parts<'_> {
         if crc32c::crc32c(&bytes) != trailer.index_crc {
             return Err(self.damaged(at, "chunk index checksum mismatch"));
         }
-        let chunks: Vec<ChunkLocation> = bytes
-            .chunks_exact(CHUNK_LOCATION)
-            .map(ChunkLocation::decode)
-            .collect();
+        let (encoded, _) = bytes.as_chunks::<CHUNK_LOCATION>();
+        let chunks: Vec<ChunkLocation> = encoded.iter().map(|buf| ChunkLocation::decode(buf)).collect();
         let mut next = data_start;
         for chunk in &chunks {
             if chunk.offset != next || u64::from(chunk.length) > MAX_CHUNK {

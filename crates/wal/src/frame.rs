@@ -121,11 +121,8 @@ impl FrameBuilder {
     fn put_end(&mut self, mut footer: Footer) {
         let end = self.buf.len() - FOOTER;
         let runs_start = end - self.runs.len() * RUN;
-        for (run, buf) in self
-            .runs
-            .iter()
-            .zip(self.buf[runs_start..end].chunks_exact_mut(RUN))
-        {
+        let (buffers, _) = self.buf[runs_start..end].as_chunks_mut::<RUN>();
+        for (run, buf) in self.runs.iter().zip(buffers) {
             run.encode(buf);
         }
         footer.runs_crc = crc32c::crc32c(&self.buf[runs_start..end]);
@@ -359,7 +356,8 @@ fn encode_runs(found: &[DecodedRecord]) -> Vec<u8> {
         }
     }
     let mut bytes = vec![0; runs.len() * RUN];
-    for (run, buf) in runs.iter().zip(bytes.chunks_exact_mut(RUN)) {
+    let (buffers, _) = bytes.as_chunks_mut::<RUN>();
+    for (run, buf) in runs.iter().zip(buffers) {
         run.encode(buf);
     }
     bytes

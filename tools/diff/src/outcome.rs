@@ -213,7 +213,7 @@ normalize! {
     AuthDisableResponse;
     AuthenticateResponse, |it, _ids| {
         // The token is a secret of the server.
-        it.token.truncate(0);
+        it.token.clear();
     };
     AuthEnableResponse;
     AuthUserAddResponse;

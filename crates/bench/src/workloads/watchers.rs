@@ -7,7 +7,6 @@ use crate::options::Load;
 use anyhow::anyhow;
 use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -132,7 +131,7 @@ impl Watchers {
         stream: &Stream,
         connection: &Connection,
         tally: &mut Tally,
-    ) -> Result<Infallible, Status> {
+    ) -> Result<!, Status> {
         let (response, mut requests) = connection.begin(Method::Watch).await?;
         let mut creations = Vec::new();
         for (watch_id, &start_revision) in (1..).zip(&tally.next) {

@@ -42,7 +42,6 @@ use quorate_server::{
     AuthConfig, BcryptCost, ClientTls, Clients, ClusterState, InitialCluster, LearnerPromotion, MemberTls,
     Scheme, Server, ServerConfig, ServerProcess, StartError, StartOptions, Url,
 };
-use std::convert::Infallible;
 use std::env;
 use std::net::Ipv4Addr;
 use std::num::NonZeroU64;
@@ -177,18 +176,18 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         let started = tokio::select! {
             started = member.start() => started,
             () = &mut stop => return Ok(()),
-            never = supervisor.keep_alive(|| member.waiting()) => match never {},
-            never = recording::while_waiting(&settings, &config.data_dir, &member) => match never {},
-            never = cluster_file::follow(applied.as_ref(), Phase::Starting) => match never {},
+            never = supervisor.keep_alive(|| member.waiting()) => never,
+            never = recording::while_waiting(&settings, &config.data_dir, &member) => never,
+            never = cluster_file::follow(applied.as_ref(), Phase::Starting) => never,
         };
         recording::after_start(&settings, &config.data_dir, &started);
         let server = started.map_err(with_flag)?;
         let on_ready = || cluster_file::record_join(applied.as_ref(), &member);
         let reason = tokio::select! {
-            never = announce(&server, &name, &supervisor, on_ready) => match never {},
-            never = replicator::supervise(&server, old_cluster.as_ref()) => match never {},
-            never = cluster_file::follow_server(applied.as_ref(), &server) => match never {},
-            never = restart_check::report(restart_problems.clone(), &server) => match never {},
+            never = announce(&server, &name, &supervisor, on_ready) => never,
+            never = replicator::supervise(&server, old_cluster.as_ref()) => never,
+            never = cluster_file::follow_server(applied.as_ref(), &server) => never,
+            never = restart_check::report(restart_problems.clone(), &server) => never,
             () = &mut stop => None,
             reason = server.failed() => Some(reason),
         };
@@ -257,12 +256,7 @@ fn warn_about_options(options: &Options) {
 }
 
 /// Tells the log and systemd that a node has started, that it is ready, and that it still works.
-async fn announce(
-    server: &Server,
-    name: &str,
-    supervisor: &SystemdNotifier,
-    on_ready: impl FnOnce(),
-) -> Infallible {
+async fn announce(server: &Server, name: &str, supervisor: &SystemdNotifier, on_ready: impl FnOnce()) -> ! {
     let identity = server.identity();
     tracing::info!(
         %name,
@@ -273,7 +267,7 @@ async fn announce(
     supervisor.tell("STATUS=Waiting for a quorum").await;
     tokio::select! {
         () = server.ready() => on_ready(),
-        never = supervisor.keep_alive(|| None) => match never {},
+        never = supervisor.keep_alive(|| None) => never,
     }
     let clients = join(server.client_urls());
     tracing::info!(%name, %clients, "ready to serve client requests");

@@ -7,16 +7,11 @@ use super::Options;
 use crate::local_member::LocalMember;
 use crate::settings_file::{self, Settings};
 use quorate_server::{ConfigError, Server, ServerConfig, ServerProcess, StartError, StartOptions};
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Records the settings once the member is waiting to join. By then it has checked and locked its directory.
-pub(super) async fn while_waiting(
-    settings: &Settings,
-    data_dir: &Path,
-    member: &ServerProcess,
-) -> Infallible {
+pub(super) async fn while_waiting(settings: &Settings, data_dir: &Path, member: &ServerProcess) -> ! {
     let started = Instant::now();
     while member.waiting().is_none() {
         // A wait usually begins immediately, whereas opening a large directory takes minutes.

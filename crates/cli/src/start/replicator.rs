@@ -8,22 +8,21 @@ use anyhow::Context;
 use quorate_ctl::connector;
 use quorate_replicator::Pair;
 use quorate_server::{ReplicatorHost, Server};
-use std::convert::Infallible;
 use std::future::{pending, ready};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 
 /// Starts and stops the replicator as the member requests. Dropping the future stops it too.
-pub(super) async fn supervise(server: &Server, old: Option<&OldCluster>) -> Infallible {
+pub(super) async fn supervise(server: &Server, old: Option<&OldCluster>) -> ! {
     let Some((host, old)) = server.replicator_host().zip(old) else {
-        return pending().await;
+        pending::<!>().await;
     };
     loop {
         host.until_chosen().await;
         tracing::info!("starting the replicator on this member");
         tokio::select! {
-            never = keep_running(host, old) => match never {},
+            never = keep_running(host, old) => never,
             () = host.until_dismissed() => tracing::info!("stopping the replicator on this member"),
         }
         until_files_are_usable(host, old).await;
@@ -43,7 +42,7 @@ async fn until_files_are_usable(host: &ReplicatorHost, old: &OldCluster) {
     }
 }
 
-async fn keep_running(host: &ReplicatorHost, old: &OldCluster) -> Infallible {
+async fn keep_running(host: &ReplicatorHost, old: &OldCluster) -> ! {
     loop {
         let host = host.clone();
         let old = old.clone();

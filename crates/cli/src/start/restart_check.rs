@@ -6,7 +6,6 @@ use super::Options;
 use crate::logging;
 use anyhow::Context;
 use quorate_server::{Server, ServerConfig, ServerProcess, Url};
-use std::convert::Infallible;
 use std::net::{IpAddr, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -56,7 +55,7 @@ pub(super) fn spawn(files: Files, running: ServerConfig) -> anyhow::Result<watch
 }
 
 /// Keeps the health finding of `server` current.
-pub(super) async fn report(mut problems: watch::Receiver<Problem>, server: &Server) -> Infallible {
+pub(super) async fn report(mut problems: watch::Receiver<Problem>, server: &Server) -> ! {
     problems.mark_changed();
     while problems.changed().await.is_ok() {
         server.set_restart_problem(problems.borrow_and_update().as_deref());

@@ -124,8 +124,8 @@ fn forms(piece: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 /// Base64 of a piece whose length needs no padding.
 fn base64(piece: &[u8]) -> String {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let groups = piece.chunks_exact(3).map(|three| {
-        let bits = u32::from_be_bytes([0, three[0], three[1], three[2]]);
+    let groups = piece.as_chunks().0.iter().map(|&[first, second, third]| {
+        let bits = u32::from_be_bytes([0, first, second, third]);
         [18, 12, 6, 0].map(|shift| char::from(LETTERS[(bits >> shift & 63) as usize]))
     });
     groups.flatten().collect()

@@ -26,7 +26,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use relay::Relay;
 use serde_json::json;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -109,7 +108,7 @@ async fn serve(listener: &TcpListener, guard: &Guard, relay: &Relay) -> ! {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
-                    let service = service_fn(|request| async { Ok::<_, Infallible>(confine(answer(guard, relay, request).await)) });
+                    let service = service_fn(|request| async { Ok::<_, !>(confine(answer(guard, relay, request).await)) });
                     let mut builder = http1::Builder::new();
                     builder.timer(TokioTimer::new()).header_read_timeout(IDLE).max_buf_size(MAX_HEAD_BYTES);
                     connections.push(builder.serve_connection(TokioIo::new(stream), service));

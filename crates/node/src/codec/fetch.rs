@@ -85,11 +85,14 @@ impl TryFrom<WireFetch> for Fetch {
     type Error = DecodeError;
 
     fn try_from(wire: WireFetch) -> Result<Self, DecodeError> {
-        let each = wire.positions.chunks_exact(12);
-        if !each.remainder().is_empty() || each.len() > Self::MAX_PARTS {
+        let (encoded, remainder) = wire.positions.as_chunks::<12>();
+        if !remainder.is_empty() || encoded.len() > Self::MAX_PARTS {
             return Err(DecodeError::Missing("valid position list"));
         }
-        let mut positions = each.map(|mut bytes| Position::new(bytes.get_u64_le(), bytes.get_u32_le()));
+        let mut positions = encoded.iter().map(|bytes| {
+            let mut bytes = bytes.as_slice();
+            Position::new(bytes.get_u64_le(), bytes.get_u32_le())
+        });
         match wire.kind {
             CHUNKS => Ok(Self::Chunks { first: wire.first }),
             RECORDS => Ok(Self::Records(Gap {

@@ -8,7 +8,6 @@ use anyhow::Context;
 use quorate::config::Start;
 use quorate::managed::Managed;
 use quorate::{Config, Index, Machine, MemberKind, Replica, Stopped};
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -123,7 +122,7 @@ impl<M: Machine> Member<M> {
                 biased;
                 () = &mut termination => return Ok(()),
                 node = self.managed.start(&config, move || machine.create()) => node?,
-                never = self.file.follow(Phase::Starting) => match never {},
+                never = self.file.follow(Phase::Starting) => never,
             };
 
             let mut is_terminating = false;
@@ -137,8 +136,8 @@ impl<M: Machine> Member<M> {
                 biased;
                 stopped = node.closed() => stopped,
                 stopped = shutdown => stopped,
-                never = requests::answer(&node) => match never {},
-                never = self.follow_node(&node, &mut config.start) => match never {},
+                never = requests::answer(&node) => never,
+                never = self.follow_node(&node, &mut config.start) => never,
                 error = self.serve_node(&node, &mut serve) => {
                     node.shutdown().await;
                     return Err(Error::Serve(error));
@@ -198,7 +197,7 @@ impl<M: Machine> Member<M> {
 
     /// Follows the cluster file, and forbids later bootstraps once the node has joined. Any earlier, the bootstrap
     /// could still be abandoned, and the next attempt would be blocked.
-    async fn follow_node(&self, node: &Replica<M>, start: &mut Start) -> Infallible {
+    async fn follow_node(&self, node: &Replica<M>, start: &mut Start) -> ! {
         tokio::select! {
             () = wait_until_joined(node) => {}
             never = self.file.follow(Phase::Starting) => return never,

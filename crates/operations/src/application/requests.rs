@@ -15,7 +15,6 @@ use quorate::recovery::LocalMember;
 use quorate::{Machine, MemberContext, MemberKind, NodeId, Replica};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -55,7 +54,7 @@ pub(super) async fn run(member: &LocalMember, address: &str, job: Job) -> anyhow
 }
 
 /// Answers the requests for `node`.
-pub(super) async fn answer<M: Machine>(node: &Replica<M>) -> Infallible {
+pub(super) async fn answer<M: Machine>(node: &Replica<M>) -> ! {
     let mut requests = register(node);
     let mut reports = FuturesUnordered::new();
     let mut jobs = FuturesUnordered::new();

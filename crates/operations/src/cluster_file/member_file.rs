@@ -14,7 +14,6 @@ use anyhow::{anyhow, ensure};
 use quorate::config::Start;
 use quorate::managed::{Managed, Wanted};
 use quorate_tls::{ClusterSecret, SecretFile};
-use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -91,7 +90,7 @@ impl MemberFile {
     }
 
     /// Keeps the marker current, and logs once that a change needs a restart.
-    pub async fn follow(&self, phase: Phase) -> Infallible {
+    pub async fn follow(&self, phase: Phase) -> ! {
         let member = Arc::new(self.clone());
         let mut logged = Vec::new();
         loop {

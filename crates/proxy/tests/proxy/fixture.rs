@@ -1,6 +1,5 @@
 //! A proxy between listeners that the test controls.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +22,7 @@ pub(crate) struct Machine {
     pub(crate) etcd: TcpListener,
     pub(crate) quorate: [TcpListener; 2],
     reservations: Vec<TcpSocket>,
-    tasks: JoinSet<Infallible>,
+    tasks: JoinSet<!>,
 }
 
 impl Machine {

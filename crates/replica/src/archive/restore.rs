@@ -8,7 +8,6 @@
 //!   next restore clears it. After that step, the data directory is complete and durable.
 //! - This file deletes only scratch directories, and `set-aside` if it is empty.
 
-use std::convert::Infallible;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::ops::ControlFlow;
@@ -243,7 +242,7 @@ struct ReplayDirectory<'a, F> {
     folder: PathBuf,
     machine: F,
     skipped_commands: &'a [CommandId],
-    hang_watch: Option<Sender<Infallible>>,
+    hang_watch: Option<Sender<!>>,
 }
 
 impl<M: Machine, F: Fn() -> M> Workspace<M> for ReplayDirectory<'_, F> {

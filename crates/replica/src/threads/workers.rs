@@ -1,6 +1,5 @@
 //! The threads beside the loop: they own the log and the state machine, and end in order.
 
-use std::convert::Infallible;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -39,7 +38,7 @@ pub(super) struct Workers<M: Machine> {
     /// The apply loop, kept after its thread has ended in order to save a last snapshot.
     applied: Arc<Mutex<Option<ApplyLoop<M>>>>,
     /// The apply thread's command, and a channel that disconnects when that thread ends.
-    applying: Option<(CurrentCommand, mpsc::Receiver<Infallible>)>,
+    applying: Option<(CurrentCommand, mpsc::Receiver<!>)>,
     /// Describes the command in which the apply thread hangs, while the node waits for that thread to end.
     pub(super) hang: watch::Sender<Option<String>>,
     /// For the apply loop, until it is started.

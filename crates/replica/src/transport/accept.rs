@@ -157,7 +157,7 @@ async fn listen_to(
     }
     .await;
     match ended {
-        Ok(never) => match never {},
+        Ok(never) => never,
         Err(error) => (from, error),
     }
 }

@@ -3,7 +3,6 @@
 //! - Each step reads or writes files, on a thread that may block: messages continue meanwhile.
 //! - A stream lasts as long as bytes arrive, however slowly. It ends at once when its peer has restarted.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -147,7 +146,7 @@ pub(super) async fn receive(
     shared: &TransportContext,
     mut connection: Connection,
     from: NodeId,
-) -> Result<Infallible, ConnectionError> {
+) -> Result<!, ConnectionError> {
     let mut has_refused = false;
     loop {
         match connection.read_patiently(SLOW_PEER).await? {

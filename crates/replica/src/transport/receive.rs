@@ -1,6 +1,5 @@
 //! The receiving ends of the streams of messages and of signals.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ pub(super) async fn messages(
     shared: &TransportContext,
     mut connection: Connection,
     from: NodeId,
-) -> Result<Infallible, ConnectionError> {
+) -> Result<!, ConnectionError> {
     let mut envelopes = Vec::new();
     let mut read = ReadPosition::default();
     let mut receipts = ReceiptPace::new(TICKS);
@@ -68,7 +67,7 @@ pub(super) async fn signals(
     shared: &TransportContext,
     mut connection: Connection,
     from: NodeId,
-) -> Result<Infallible, ConnectionError> {
+) -> Result<!, ConnectionError> {
     let mut envelopes = Vec::new();
     loop {
         let bytes = connection.fill().await?;

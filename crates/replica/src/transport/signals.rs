@@ -4,7 +4,6 @@
 //! - It runs beside a stream of messages, and ends with that.
 //! - It carries little, but at least one report per second, so the system notices a cut link here first.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,7 +55,7 @@ async fn send(
     to: NodeId,
     lane: &SendQueue,
     mut connection: Connection,
-) -> Result<Infallible, ConnectionError> {
+) -> Result<!, ConnectionError> {
     let mut batch = Vec::new();
     let mut reports = shared.beat(REPORT_EVERY);
     let mut pace = ReportPace::default();

@@ -185,7 +185,7 @@ async fn a_new_member_catches_up_while_the_others_write_and_make_snapshots() {
     late.relay.breaks_after.store(5, Relaxed);
     late.start();
     let load = async {
-        for number in 3001.. {
+        for number in 3001..=u64::MAX {
             write(first.node(), (number, 1)).await;
         }
     };

@@ -131,7 +131,7 @@ impl<'a> Driver<'a> {
                 Err(error)
             }
             outcome = Box::pin(self.perform(task)) => outcome,
-            never = self.keep_measuring_lag() => match never {},
+            never = self.keep_measuring_lag() => never,
         }
     }
 
@@ -217,7 +217,7 @@ impl<'a> Driver<'a> {
         let _ = self.pair.new.store(last.epoch - 1, last).await;
     }
 
-    async fn keep_measuring_lag(&self) -> std::convert::Infallible {
+    async fn keep_measuring_lag(&self) -> ! {
         loop {
             let mut measurement = pin!(self.measure_lag());
             if !self.await_lag(&mut measurement).await {

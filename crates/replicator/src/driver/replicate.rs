@@ -7,7 +7,6 @@ use quorate_etcd_api::etcdserverpb::StatusResponse;
 use quorate_migration::Side;
 use quorate_migration::replicator::Outcome;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::select;
 use tokio::sync::Notify;
@@ -28,7 +27,7 @@ impl Driver<'_> {
         select! {
             biased;
             reports = self.until_overridden(reports) => Ok(Outcome::Reported(reports)),
-            never = self.keep_running_jobs() => match never {},
+            never = self.keep_running_jobs() => never,
         }
     }
 
@@ -69,7 +68,7 @@ impl Driver<'_> {
             .collect()
     }
 
-    async fn keep_running_jobs(&self) -> Infallible {
+    async fn keep_running_jobs(&self) -> ! {
         loop {
             let error = self.run_jobs().await;
             self.distrust_replica(&error);

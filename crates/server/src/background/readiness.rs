@@ -9,7 +9,6 @@
 //!   entries that its disk knows to be committed. So the survivor of a lost majority can still be read. It
 //!   logs the missing members and the remedy once a minute.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
@@ -48,7 +47,7 @@ pub(crate) async fn prepare(node: Arc<Node>, own: Member, ready: watch::Sender<b
     };
     tokio::select! {
         () = published => {}
-        never = report(&node) => match never {},
+        never = report(&node) => never,
     }
 }
 
@@ -110,7 +109,7 @@ pub(crate) fn own_member(node: &Node, client_urls: Vec<String>) -> Member {
 /// Logs at intervals why clients have to wait.
 ///
 /// On a first start, waiting for the other members is expected, so only the second and later reports are warnings.
-async fn report(node: &Node) -> Infallible {
+async fn report(node: &Node) -> ! {
     let name = node.config().name.as_str();
     let mut is_expected = node.raft().last.index == Index(0);
     tokio::time::sleep(FIRST_REPORT).await;

@@ -131,6 +131,6 @@ impl Pool {
         // An amount that exceeds the share is granted once the share is nearly empty.
         let needed = bytes.min(2 * quarter);
         let add = |used: usize| (used + needed <= ceiling).then_some(used + bytes);
-        self.used.fetch_update(SeqCst, SeqCst, add).is_ok()
+        self.used.try_update(SeqCst, SeqCst, add).is_ok()
     }
 }

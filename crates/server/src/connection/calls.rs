@@ -1,6 +1,5 @@
 //! Passes the requests of one connection to their handler, together with what is known about the client.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use http::{Request, Response};
@@ -38,7 +37,7 @@ pub(super) struct Calls {
 
 impl Service<Request<Incoming>> for Calls {
     type Response = Response<tonic::body::Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = CountedResponse;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {

@@ -9,7 +9,6 @@
 //! - No call is served before the member is ready: the listener holds back gRPC clients, and calls through the
 //!   gateway, or over a connection that began with a page, wait here.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -322,7 +321,7 @@ impl InProcess {
 }
 
 /// The future that tonic's services return.
-pub(crate) type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+pub(crate) type ResponseFuture = BoxFuture<'static, Result<Response<Body>, !>>;
 
 /// A response in preparation. The call is counted once the response is ready.
 pub(crate) struct CountedResponse {
@@ -351,7 +350,7 @@ impl CountedResponse {
 }
 
 impl Future for CountedResponse {
-    type Output = Result<Response<Body>, Infallible>;
+    type Output = Result<Response<Body>, !>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Ok(response) = ready!(self.inner.as_mut().poll(context));

@@ -53,7 +53,7 @@ impl Load {
         for member in 0..size {
             let (mut client, written) = (cluster.client(member), Arc::clone(&written));
             _writers.spawn(async move {
-                for n in 0_u64.. {
+                for n in 0..=u64::MAX {
                     let request = put(&format!("load/{member}/{}", n % 100), "x");
                     // The HTTP client can lose a request that it is given just as its connection ends.
                     match tokio::time::timeout(Duration::from_secs(5), client.kv.put(request)).await {

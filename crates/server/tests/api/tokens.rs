@@ -279,7 +279,7 @@ async fn whoever_guesses_passwords_must_wait_and_locks_out_nobody() {
         "it may guess for ever"
     );
     let guessing = tokio::spawn(async move {
-        for guess in 0_u64.. {
+        for guess in 0..=u64::MAX {
             let guessed = guesser.log_in("alice", &format!("one more {guess}")).await;
             check_error(guessed, EtcdError::AuthFailed);
         }

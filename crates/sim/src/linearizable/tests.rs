@@ -139,7 +139,8 @@ fn a_long_history_of_many_clients_is_judged_quickly() {
 /// Falsifies one answer, or lets one operation end before it could.
 fn mutate(rng: &mut Rng, operations: &mut [Operation]) {
     let n = rng.index(operations.len());
-    let value = Some(Value(rng.below(9))).filter(|_| rng.coin());
+    let drawn = Value(rng.below(9));
+    let value = rng.coin().then_some(drawn);
     let operation = &mut operations[n];
     let Ending::Answered { at, answer } = operation.ending else {
         operation.ending = Ending::Unknown;

@@ -14,7 +14,6 @@ use quorate_proxy::control::{self, Renewer, Report, Tunnel};
 use quorate_proxy::state::State;
 use quorate_replicator::{Address, Cluster, Renewals};
 use std::cmp::Reverse;
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -36,7 +35,7 @@ struct Keeper<'a> {
     member: Option<Rc<Cluster>>,
 }
 
-pub(super) async fn run(options: &Options, server: &Server) -> Infallible {
+pub(super) async fn run(options: &Options, server: &Server) -> ! {
     let mut keeper = Keeper {
         options,
         server,
@@ -66,12 +65,12 @@ fn duty_of(state: &State) -> Duty {
 }
 
 impl Keeper<'_> {
-    async fn work(&mut self, mut duty: Duty) -> Infallible {
+    async fn work(&mut self, mut duty: Duty) -> ! {
         if duty == Duty::None {
             tracing::info!(
                 "the migration has finished; on one machine at a time, stop etcd and its proxy, and let Quorate serve etcd's addresses"
             );
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
         let mut renewals = Renewals::default();
         loop {

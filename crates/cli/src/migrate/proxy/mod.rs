@@ -19,7 +19,6 @@ use quorate_migration::directive::Route;
 use quorate_proxy::state::{State, StateFile};
 use quorate_proxy::{Server, control};
 use quorate_replicator::{Cluster, Error};
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +64,7 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     process::settle();
     let stop = crate::start::stop_signal()?;
     tokio::select! {
-        outcome = Box::pin(serve(&options)) => outcome.map(|never| match never {}),
+        outcome = Box::pin(serve(&options)) => outcome.map(|never| never),
         () = stop => {
             tracing::info!("stopping; if etcd has moved, clients cannot use its original addresses until another process serves them");
             Ok(())
@@ -86,7 +85,7 @@ async fn print_route(options: &Options) -> anyhow::Result<()> {
     )
 }
 
-async fn serve(options: &Options) -> anyhow::Result<Infallible> {
+async fn serve(options: &Options) -> anyhow::Result<!> {
     let config = addresses::configure(options).await?;
     let advertised = options.advertised()?;
     let (file, stored) = StateFile::open(&options.data_dir)?;

@@ -12,7 +12,6 @@ use quorate_proxy::control::Key;
 use quorate_proxy::enrollment::leads_to_etcd;
 use quorate_proxy::{Health, Server};
 use quorate_replicator::{Address, Cluster, Error};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -46,14 +45,14 @@ pub(super) async fn read_before_start(options: &Options, server: &Arc<Server>) {
     }
 }
 
-pub(super) async fn run(options: &Options, server: &Arc<Server>) -> Infallible {
+pub(super) async fn run(options: &Options, server: &Arc<Server>) -> ! {
     loop {
         match Poller::new(options, server) {
             Ok(poller) => {
                 let polls = poller
                     .members()
                     .map(|(index, member)| Box::pin(poller.poll(index, member)));
-                return select_all(polls).await.0;
+                select_all(polls).await.0
             }
             Err(error) => server.warn(&format!(
                 "cannot contact Quorate, and keeping the current route: {}",
@@ -82,7 +81,7 @@ impl<'a> Poller<'a> {
             .enumerate()
     }
 
-    async fn poll(&self, index: usize, member: Cluster) -> Infallible {
+    async fn poll(&self, index: usize, member: Cluster) -> ! {
         let url = &self.server.config().new_endpoints[index].url;
         loop {
             let outcome = match self.read(index, &member).await {

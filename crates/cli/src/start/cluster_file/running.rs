@@ -6,7 +6,6 @@ use quorate::config::Start;
 use quorate_operations::cluster_file::marker::Markers;
 use quorate_operations::cluster_file::member_file::Phase;
 use quorate_server::{ClusterState, Server, ServerConfig, ServerProcess, StartOptions};
-use std::convert::Infallible;
 
 /// Compares the secret with that of the peers. An answer may be unauthenticated, so it must not be able to block later
 /// restarts.
@@ -57,7 +56,7 @@ pub(in crate::start) fn record_join(applied: Option<&Applied>, process: &ServerP
 }
 
 /// Follows the cluster file while `server` runs.
-pub(in crate::start) async fn follow_server(applied: Option<&Applied>, server: &Server) -> Infallible {
+pub(in crate::start) async fn follow_server(applied: Option<&Applied>, server: &Server) -> ! {
     tokio::select! {
         () = server.ready() => follow(applied, Phase::Joined).await,
         never = follow(applied, Phase::Starting) => never,
@@ -65,7 +64,7 @@ pub(in crate::start) async fn follow_server(applied: Option<&Applied>, server: &
 }
 
 /// Follows the cluster file, if the member has one.
-pub(in crate::start) async fn follow(applied: Option<&Applied>, phase: Phase) -> Infallible {
+pub(in crate::start) async fn follow(applied: Option<&Applied>, phase: Phase) -> ! {
     match applied {
         Some(applied) => applied.member.follow(phase).await,
         None => std::future::pending().await,
