@@ -130,15 +130,17 @@ needs_conda() {
         skip "$program is not installed; micromamba would install it"
 }
 
-# needs_target TRIPLE VERSION: makes cargo build for that target. If Rust lacks it, it takes that Rust from conda-forge.
+# needs_target TRIPLE: makes cargo build for that target, and installs its standard library if necessary.
 needs_target() {
-    local folder=$target/programs/rust-$1-$2
     export CARGO_BUILD_TARGET=$1 CARGO_TARGET_DIR=$target/cross
-    [ ! -d "$(rustc --print target-libdir --target "$1")" ] || return 0
-    [ -x "$folder/bin/rustc" ] || { have micromamba && micromamba create -q -y --no-deps -p "$folder" -c conda-forge \
-        {rust,"rust-std-$1","rust-std-$(rustc --print host-tuple)"}"=$2" >/dev/null; } ||
-        skip "it needs 'rustup target add $1', or micromamba" || return
-    export RUSTC=$folder/bin/rustc
+    [ -d "$(rustc --print target-libdir --target "$1")" ] || rustup --quiet target add "$1" ||
+        skip "it needs 'rustup target add $1'"
+}
+
+# Debian's Node.js is too old, so this installs nothing.
+needs_node() {
+    { have npm && [ "$(node --print 'parseInt(process.versions.node)')" -ge 26 ]; } ||
+        skip "it needs Node.js 26 or later, and npm"
 }
 
 needs_namespaces() { unshare --net --mount --pid --fork --mount-proc true 2>/dev/null || skip "namespaces need root"; }

@@ -63,7 +63,7 @@ step_scripts() {
         check "lints of Python" lint python "$venv/bin/ruff" check --no-cache
         check "types of Python" lint typed-python "$venv/bin/mypy" --cache-dir "$scratch/mypy" --scripts-are-modules
     }
-    needs npm:nodejs,npm && check "JavaScript" lint javascript tests/browser/run.sh lint
+    needs_node && check "JavaScript" lint javascript tests/browser/run.sh lint
     needs_go_client && check "Go" lints_of_go
     needs_conda actionlint=1.7.12 && check "workflows" actionlint
 }
@@ -238,7 +238,7 @@ step_secure() {
 
 # All scenarios of secure clusters: etcd's clients, renewal, recovery, and the move from plaintext.
 step_secure_all() {
-    needs ip:iproute2 curl openssl faketime etcdctl:etcd-client npm:nodejs,npm || return
+    needs_node && needs ip:iproute2 curl openssl faketime etcdctl:etcd-client || return
     step_build_releases && build_release || return
     # `scenarios` adds pytest to this environment.
     needs_python "$step" -r tests/e2e/requirements.txt -r tests/e2e/requirements-patroni.txt || return
@@ -341,10 +341,10 @@ step_continuous_backup() {
 
 # All trials of the continuous backup with a folder, S3 and Azure's emulator, and beside release 0.2.0.
 step_backup_stores() {
-    needs etcdctl:etcd-client etcd:etcd-server npm:nodejs,npm faketime rclone fusermount3:fuse3 || return
+    needs_node && needs etcdctl:etcd-client etcd:etcd-server faketime rclone fusermount3:fuse3 || return
     needs openssl ssh-keygen:openssh-client && needs_s3 || return
     local azurite=$target/programs/azurite
-    [ -d "$azurite" ] || check "npm installs Azurite" npm install --silent --prefix "$azurite" --ignore-scripts azurite@3.35.0
+    [ -d "$azurite" ] || check "npm installs Azurite" npm install --silent --prefix "$azurite" --ignore-scripts azurite@3.38.0
     step_build_releases && build_release || return
     PATH=$PATH:$azurite/node_modules/.bin scenarios "backups in all stores" 1800 tests/backup -m "not heavy" -n 16 \
         --old-quorate="$scratch/${releases[2]}/quorate"
@@ -366,7 +366,7 @@ step_more_clients() {
     needs curl && build_release || return
     needs_go_client && script go_client
     needs protoc:protobuf-compiler openssl && script rust_client
-    needs npm:nodejs,npm && script js_client
+    needs_node && script js_client
     with_etcdctl 3.5.1
     # This version names its authority as no other does, which any call shows.
     with_etcdctl 3.5.0 keys watches locks schemes
@@ -386,7 +386,7 @@ with_etcdctl() {
 ## The pages
 
 browser() {
-    needs chromium:chromium,fonts-dejavu-core npm:nodejs,npm && build_release &&
+    needs_node && needs chromium:chromium,fonts-dejavu-core && build_release &&
         check "$1" timeout 600 tests/browser/run.sh "$1" "$quorate" "${@:2}"
 }
 
@@ -402,7 +402,7 @@ needs_mdbook() { needs_conda mdbook=0.5.2; }
 # The manual's site builds without broken links, and its search finds the right pages in a browser.
 step_manual() {
     needs_mdbook && check "the manual's site" packaging/manual.py "$target/manual" || return
-    needs chromium:chromium,fonts-dejavu-core npm:nodejs,npm &&
+    needs_node && needs chromium:chromium,fonts-dejavu-core &&
         check "the manual's search" timeout 600 tests/browser/run.sh manual "$target/manual/html"
 }
 
@@ -558,14 +558,8 @@ step_dist() {
 
 # Profile-guided optimization needs the llvm-profdata that matches rustc's LLVM. Another version may be on the path.
 needs_profdata() {
-    local version directory
-    [ ! -x "$(rustc --print target-libdir)/../bin/llvm-profdata" ] || return 0
-    version=$(rustc -vV | sed -nE 's/^LLVM version: ([0-9]+).*/\1/p')
-    directory=$target/programs/llvm-tools-$version
-    [ -x "$directory/bin/llvm-profdata" ] ||
-        { have micromamba && micromamba create -q -y -p "$directory" -c conda-forge "llvm-tools=$version" >/dev/null; } ||
-        skip "it needs 'rustup component add llvm-tools', or micromamba" || return
-    PATH=$directory/bin:$PATH
+    [ -x "$(rustc --print target-libdir)/../bin/llvm-profdata" ] || rustup --quiet component add llvm-tools ||
+        skip "it needs 'rustup component add llvm-tools'"
 }
 
 # The crates build from their archives, and a registry takes the chart and the images of both processors.
@@ -642,7 +636,7 @@ step_file_systems() {
 # The dashboard and the laboratory in Firefox.
 step_firefox() {
     local page
-    needs firefox-esr npm:nodejs,npm && build_release || return
+    needs_node && needs firefox-esr && build_release || return
     for page in dashboard lab; do
         FIREFOX=$(command -v firefox-esr) check "$page in Firefox" timeout 900 tests/browser/run.sh "$page" "$quorate"
     done
@@ -651,23 +645,23 @@ step_firefox() {
 # The shipped crates and their tests pass `cargo check` for macOS.
 step_macos() {
     # The C code of dependencies needs Apple's headers, and a check links nothing. So it is not compiled.
-    needs_target aarch64-apple-darwin 1.96.0 &&
+    needs_target aarch64-apple-darwin &&
         TARGET_CC=true TARGET_AR=true CRATE_CC_NO_DEFAULTS=1 check "macOS" cargo check --quiet --all-targets
 }
 
 # The packages for arm64 build. Emulated, the core's tests pass, and members of both processors share a cluster and files.
 step_arm64() {
-    for_arm64 check "the core on arm64" cargo test --ignore-rust-version --quiet --no-fail-fast --profile long-tests --tests \
+    for_arm64 check "the core on arm64" cargo test --quiet --no-fail-fast --profile long-tests --tests \
         --package=quorate-{raft,wal,segments,kv}
     pack_for_arm64 && soak "x86-64 beside arm64" --other "qemu-aarch64 -cpu neoverse-n1 $target/cross/packages/quorate"
 }
 
-pack_for_arm64() { needs_mdbook && for_arm64 check "packages for arm64" packaging/build release --ignore-rust-version; }
+pack_for_arm64() { needs_mdbook && for_arm64 check "packages for arm64" packaging/build release; }
 
 # for_arm64 COMMAND...
 for_arm64() (
     needs aarch64-linux-gnu-gcc:gcc-aarch64-linux-gnu,libc6-dev-arm64-cross qemu-aarch64:qemu-user || exit
-    needs_target aarch64-unknown-linux-gnu 1.94.0 || exit
+    needs_target aarch64-unknown-linux-gnu || exit
     export EMULATOR=$PWD/tests/systems/arm64
     export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_{LINKER=aarch64-linux-gnu-gcc,RUNNER="$EMULATOR"}
     "$@"

@@ -24,7 +24,7 @@ jobs:
     timeout-minutes: ${{ github.ref_type == 'tag' && 360 || 60 }}
     container:
       # As root on Debian, .ci/run installs what it needs. Its tests of network cuts and packages need namespaces.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
       volumes:
         - /usr/local/lib/android:/unused/android
@@ -39,6 +39,9 @@ jobs:
           # The test of upgrades builds an earlier release.
           fetch-depth: 0
           persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
@@ -59,7 +62,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - run: for host in 2 3 4; do sudo ifconfig lo0 alias 127.0.0.$host; done
       - run: ulimit -n 10240 && cargo test --no-fail-fast
 
@@ -72,7 +75,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs tests/browser/NAME.mjs in headless Chromium: tests/browser/run.sh NAME [ARGUMENT...]
 #
-# Needs Node.js, npm, and Chromium on PATH or in $CHROMIUM. Installs playwright-core on the first run.
+# Needs Node.js 26, npm, and Chromium on PATH or in $CHROMIUM. Installs playwright-core on the first run.
 # $SCREENSHOTS names a directory for pictures of the pages; without it none are taken.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)

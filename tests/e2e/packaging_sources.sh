@@ -49,6 +49,7 @@ declare -A first_supported=(
     [actions/checkout]=5
     [actions/deploy-pages]=5
     [actions/download-artifact]=7
+    [actions/setup-node]=5
     [actions/upload-artifact]=6
     [actions/upload-pages-artifact]=5
     [mamba-org/setup-micromamba]=3

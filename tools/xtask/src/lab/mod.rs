@@ -30,16 +30,14 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<()> {
 }
 
 fn build(root: &Path, folder: &Path) -> Result<()> {
+    install_target()?;
     let links = links::of_lessons(root)?;
     let target = mutants::target(root)?;
     let mut cargo = mutants::cargo_in_copy(root, &["build", "--lib"])?;
     cargo
         .args(PATCHED)
         .args(["--profile", "wasm", "--target", TARGET]);
-    let status = cargo
-        .env("RUSTC", compiler(&target)?)
-        .env("CARGO_ENCODED_RUSTFLAGS", flags())
-        .status()?;
+    let status = cargo.env("CARGO_ENCODED_RUSTFLAGS", flags()).status()?;
     ensure!(status.success(), "cargo build: {status}");
 
     let module = fs::read(target.join(TARGET).join("wasm/quorate_lab_wasm.wasm"))?;
@@ -72,62 +70,25 @@ fn flags() -> String {
     flags.join("\x1f")
 }
 
-/// The installed compiler if it has the target. Otherwise that of conda-forge, which is kept in the target directory.
-fn compiler(target: &Path) -> Result<PathBuf> {
-    let prefix = target.join("wasm-toolchain");
-    let fetched = prefix.join("bin/rustc");
-    if let Some(rustc) = [Path::new("rustc"), &fetched]
-        .into_iter()
-        .find(|rustc| has_target(rustc))
-    {
-        return Ok(rustc.to_owned());
+/// Installs the standard library for WebAssembly, unless the compiler already has it.
+fn install_target() -> Result<()> {
+    let library = Command::new("rustc")
+        .args(["--print", "target-libdir", "--target", TARGET])
+        .output()
+        .context("cannot run rustc")?;
+    if Path::new(String::from_utf8(library.stdout)?.trim()).is_dir() {
+        return Ok(());
     }
-    let advice = format!(
-        "Rust cannot build WebAssembly here: run `rustup target add {TARGET}`, or install micromamba"
-    );
-    let host = print(Path::new("rustc"), &["host-tuple"]).context("cannot run rustc")?;
-    let packages = [
-        "rust".to_owned(),
-        format!("rust-std-{host}"),
-        format!("rust-std-{TARGET}"),
-    ];
-    eprintln!(
-        "rustc lacks {TARGET}: fetching Rust {FETCHED_VERSION} into {}",
-        prefix.display()
-    );
-    // Without dependencies, which are a C toolchain that the machine has already.
-    let status = Command::new("micromamba")
-        .args([
-            "create",
-            "--quiet",
-            "--yes",
-            "--no-deps",
-            "--channel",
-            "conda-forge",
-            "--prefix",
-        ])
-        .arg(&prefix)
-        .args(packages.map(|package| format!("{package}={FETCHED_VERSION}")))
-        .status();
+    let status = Command::new("rustup").args(["target", "add", TARGET]).status();
     ensure!(
-        status.is_ok_and(|status| status.success()) && has_target(&fetched),
-        advice
+        status.is_ok_and(|status| status.success()),
+        "Rust has no standard library for {TARGET}, and `rustup target add {TARGET}` failed"
     );
-    Ok(fetched)
-}
-
-fn has_target(rustc: &Path) -> bool {
-    print(rustc, &["target-libdir", "--target", TARGET]).is_some_and(|folder| Path::new(&folder).is_dir())
-}
-
-fn print(rustc: &Path, arguments: &[&str]) -> Option<String> {
-    let output = Command::new(rustc).arg("--print").args(arguments).output().ok()?;
-    Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
+    Ok(())
 }
 
 const PATCHED: [&str; 4] = ["--package", "quorate-lab-wasm", "--features", "patched"];
 const TARGET: &str = "wasm32-unknown-unknown";
-const FETCHED_VERSION: &str = "1.96.0";
 
 #[cfg(test)]
 mod tests {
