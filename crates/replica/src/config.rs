@@ -367,8 +367,8 @@ impl Config {
     ///
     /// Fix the cause of the divergence, then start every member with this setting. A member whose state still
     /// differs discards that state and copies the state of the majority. If all members differ, they adopt
-    /// the state of one member. After a member passes a consistency check, any new divergence stops the
-    /// member as usual.
+    /// the state of one member. After a member passes a consistency check, any new divergence is
+    /// handled as it is without this setting.
     ///
     /// With this setting, backup and restore operations skip consistency checks while they replay the Raft
     /// log.

@@ -22,8 +22,8 @@ pub(super) struct Flags {
     /// file encrypts new data; keys on later lines are used only for decryption
     #[arg(long, value_name = "FILE")]
     pub(super) backup_key_file: Option<PathBuf>,
-    /// Automatically restore the latest continuous backup if none of the members in --members-file has data. If
-    /// false, a cluster that has a backup but no data waits instead of starting
+    /// Automatically restore the latest continuous backup if no member in the cluster file or members file has data.
+    /// If false, a cluster that has a backup but no data waits instead of starting
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     pub(super) backup_auto_restore: bool,
@@ -53,7 +53,7 @@ impl Flags {
         };
         ensure!(
             is_managed || !self.backup_auto_restore,
-            "--backup-auto-restore requires --members-file; to restore a cluster that has no members file, \
+            "--backup-auto-restore requires --cluster-file or --members-file; to restore a cluster that has neither, \
              use `quorate backup restore`"
         );
         archive.check_location(data_dir).context("invalid backup URL")?;
