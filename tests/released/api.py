@@ -15,7 +15,7 @@ import html
 import lzma
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 HERE = Path(__file__).parent
@@ -66,6 +66,11 @@ def api(docs: Path) -> set[str]:
     return {line for page, path in pages if not INTERNAL.fullmatch(path[0]) for line in lines_of(page, "::".join(path))}
 
 
+def with_sorted_bounds(lines: Iterable[str]) -> set[str]:
+    """The order of these bounds has no meaning, and depends on the version of rustdoc."""
+    return {line.replace("Sync + Send", "Send + Sync") for line in lines}
+
+
 def incompatible(released: set[str], present: set[str]) -> set[str]:
     """The released lines that no longer hold. A trait may require fewer methods than it did, but no others.
 
@@ -97,9 +102,9 @@ def main() -> int:
     if options.record:
         RELEASED.write_bytes(lzma.compress("\n".join(sorted(present)).encode()))
         return 0
-    released = set(lzma.decompress(RELEASED.read_bytes()).decode().splitlines())
+    released = with_sorted_bounds(lzma.decompress(RELEASED.read_bytes()).decode().splitlines())
     intended = {line for line in CHANGES.read_text(encoding="utf-8").splitlines() if line and line[0] != "#"}
-    gone = incompatible(released, present)
+    gone = incompatible(released, with_sorted_bounds(present))
     problems = [f"changed or removed: {line}" for line in sorted(gone - intended)]
     problems += [f"unchanged, but in {CHANGES.name}: {line}" for line in sorted(intended - gone)]
     print(*problems, f"{len(released)} released signatures, {len(problems)} problems", sep="\n")
