@@ -61,7 +61,7 @@ impl Issuer {
         let mut params = describe(DnType::CommonName, name, &[])?;
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
-        rcgen::CertifiedIssuer::self_signed(params, KeyPair::generate()?).map(Self)
+        rcgen::CertifiedIssuer::self_signed(params, generate_key()?).map(Self)
     }
 
     /// The authority's own certificate, in PEM form.
@@ -75,15 +75,20 @@ impl Issuer {
     /// If a host cannot be in a certificate.
     pub fn issue(&self, name: &str, hosts: &[String]) -> Result<(String, String), rcgen::Error> {
         let mut params = describe(DnType::CommonName, name, hosts)?;
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         params.use_authority_key_identifier_extension = true;
         Ok((params.signed_by(&key, &self.0)?.pem(), key.serialize_pem()))
     }
 }
 
+/// Creates a key on the P-256 curve. rcgen's default, P-384, makes handshakes slower and cannot sign ES256 tokens.
+pub(crate) fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 /// Creates a certificate and its key, in PEM form.
 fn generate(hosts: &[String]) -> Result<(String, String), rcgen::Error> {
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     let certificate = describe(DnType::OrganizationName, "quorate", hosts)?.self_signed(&key)?;
     Ok((certificate.pem(), key.serialize_pem()))
 }

@@ -12,6 +12,7 @@ use rcgen::{
 };
 
 use crate::KeyPairFiles;
+use crate::self_signed::generate_key;
 
 /// An authority that issues certificates.
 pub struct Authority {
@@ -70,7 +71,7 @@ impl Leaf {
     /// # Panics
     /// If it cannot be created or written.
     pub fn sign_itself(&self, directory: &Path, name: &str) -> KeyPairFiles {
-        let key = KeyPair::generate().expect("a key is generated");
+        let key = generate_key().expect("a key is generated");
         let signed = self.params().self_signed(&key);
         write_pair(directory, name, &signed.expect("a certificate is signed"), &key)
     }
@@ -111,7 +112,7 @@ impl Authority {
     /// If it cannot be created.
     #[must_use]
     pub fn new(name: &str) -> Authority {
-        let key = KeyPair::generate().expect("a key is generated");
+        let key = generate_key().expect("a key is generated");
         let mut params = CertificateParams::default();
         params.distinguished_name = distinguished([name]);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -163,7 +164,7 @@ impl Authority {
     /// # Panics
     /// If they cannot be created or written.
     pub fn issue(&self, directory: &Path, name: &str, leaf: &Leaf) -> KeyPairFiles {
-        let key = KeyPair::generate().expect("a key is generated");
+        let key = generate_key().expect("a key is generated");
         let signed = leaf.params().signed_by(&key, &self.issuer);
         write_pair(directory, name, &signed.expect("a certificate is signed"), &key)
     }
