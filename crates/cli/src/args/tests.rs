@@ -466,6 +466,8 @@ fn a_text_in_a_file_has_the_characters_that_stand_there() {
         ".inf",
         ".NaN",
         "123456789012345678901234567890",
+        "-123456789012345678901234567890",
+        "1234567890123456789012345678901234567890123",
     ] {
         let config = configured_by(&format!("name: {token}\ninitial-cluster-token: {token} # ours\n"));
         assert_eq!(

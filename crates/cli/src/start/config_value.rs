@@ -234,6 +234,14 @@ impl<'de> Visitor<'de> for Anything {
         Ok(Parsed::Plain(value.to_string()))
     }
 
+    fn visit_i128<E: Error>(self, value: i128) -> Result<Parsed, E> {
+        Ok(Parsed::Plain(value.to_string()))
+    }
+
+    fn visit_u128<E: Error>(self, value: u128) -> Result<Parsed, E> {
+        Ok(Parsed::Plain(value.to_string()))
+    }
+
     fn visit_f64<E: Error>(self, value: f64) -> Result<Parsed, E> {
         Ok(Parsed::Plain(value.to_string()))
     }
