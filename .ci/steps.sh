@@ -646,7 +646,8 @@ step_firefox() {
 step_macos() {
     # The C code of dependencies needs Apple's headers, and a check links nothing. So it is not compiled.
     needs_target aarch64-apple-darwin &&
-        TARGET_CC=true TARGET_AR=true CRATE_CC_NO_DEFAULTS=1 check "macOS" cargo check --quiet --all-targets
+        TARGET_CC=true TARGET_CXX=true TARGET_AR=true CRATE_CC_NO_DEFAULTS=1 \
+            check "macOS" cargo check --quiet --all-targets
 }
 
 # The packages for arm64 build. Emulated, the core's tests pass, and members of both processors share a cluster and files.
