@@ -411,8 +411,8 @@ step_incidents() { needs strace && browser incidents; }
 
 # Builds the laboratory's WebAssembly from the current sources.
 step_build_lab() {
-    have micromamba || [ -d "$(rustc --print target-libdir --target wasm32-unknown-unknown)" ] ||
-        skip "it needs the target wasm32-unknown-unknown, or micromamba" || return
+    have rustup || [ -d "$(rustc --print target-libdir --target wasm32-unknown-unknown)" ] ||
+        skip "it needs the target wasm32-unknown-unknown, or rustup" || return
     check "the laboratory's WebAssembly" cargo run --quiet -p xtask -- lab --into "$scratch"
 }
 
@@ -670,7 +670,7 @@ for_arm64() (
 
 # The Debian package under a real systemd with control groups of version 2, in an emulated machine.
 step_systemd() {
-    local old=$scratch/${releases[3]} files=$scratch/vm
+    local old=$scratch/${releases[-1]} files=$scratch/vm
     needs_namespaces && needs qemu-system-x86_64:qemu-system-x86 mmdebstrap mke2fs:e2fsprogs && needs_mdbook || return
     step_build_releases && needs_migration && packaging/build release && mkdir "$files" || return
     cp /usr/bin/etcd /lib/systemd/system/etcd.service "$files" || return
@@ -740,7 +740,8 @@ step_kubernetes() {
     build_release || return
     # Without the previous release, only the upgrade scenarios are skipped.
     local previous=()
-    step_build_releases && previous=(--previous-quorate="$scratch/${releases[3]}/quorate" --previous-commit="${releases[3]}")
+    step_build_releases &&
+        previous=(--previous-quorate="$scratch/${releases[-1]}/quorate" --previous-commit="${releases[-1]}")
     # The ignored modules have their own steps.
     scenarios "Kubernetes" 7200 tests/kubernetes -n 2 --dist=loadfile "${previous[@]}" \
         --ignore=tests/kubernetes/test_{chart_render,chart_short,secure_store,switches}.py

@@ -231,9 +231,7 @@ def test_documented_kubeadm_upgrade_and_rollback(node: ControlPlane, machine: Ma
     assert f"imageTag: {new_tag}" in machine.run("kubectl", "-n", "kube-system", "get", "configmap", "kubeadm-config", "-o", "yaml")
 
     stop_member, start_previous = code_blocks(GUIDE, "Rolling back a control plane")
-    # The changelog lists this step for a rollback to 0.2.1.
-    delete_watermark = "rm -f /var/lib/etcd/WATERMARK-*\n"
     # These steps share a working directory, so they run in one shell.
-    node.follow(stop_member + delete_watermark + start_previous)
+    node.follow(stop_member + start_previous)
     node.assert_runs(previous_binary)
     node.assert_serves("rolled-back", old_version)

@@ -8,12 +8,12 @@ set -uo pipefail
 
 recover() { quorate recover --yes --backup-timeout 60s "$@" 2>&1; echo "exit code $?"; }
 
-# installs PACKAGE STATUS: STATUS is a pattern for the status text that the package's release sends to systemd.
+# installs PACKAGE
 installs() {
     dpkg --install "$1" >/dev/null
     check "$1 does not start by itself" inactive "$(property ActiveState)"
     systemctl --quiet enable --now quorate
-    check_like "systemd knows that $1 is ready" "$2" "$(property StatusText)"
+    check_like "systemd knows that $1 is ready" "^Serving clients" "$(property StatusText)"
     check "$1 takes a write" OK "$(ctl put key first)"
 }
 
@@ -33,11 +33,10 @@ upgrades() {
     rm -r /var/lib/quorate && deluser --quiet quorate
 }
 
-# Follows the changelog's rollback steps, and then upgrades again.
+# Rolls back without any change to the data directory, and then upgrades again.
 rolls_back() {
     ctl put key upgraded >/dev/null
     systemctl stop quorate
-    rm -f /var/lib/quorate/WATERMARK-*
     dpkg --install old.deb >/dev/null 2>&1
     systemctl start quorate
     check "the old release is installed again" "quorate $(dpkg-deb --field old.deb Version)" "$(quorate --version)"
@@ -237,9 +236,9 @@ moves_to_tls() {
 }
 
 check "control groups have version 2" cgroup2fs "$(stat -fc %T /sys/fs/cgroup)"
-installs old.deb "^(Serves|Serving) clients"
+installs old.deb
 upgrades
-installs new.deb "^Serving clients"
+installs new.deb
 restarts
 backs_up
 recovers
