@@ -11,6 +11,7 @@ const TIMEOUT = 120_000;
 
 /** Starts headless Chromium: the program in $CHROMIUM, or else the one on PATH. With $FIREFOX it starts that program. */
 export function launch() {
+  // package.json stays at Playwright 1.64, because later versions send a command that Firefox 153 ESR rejects.
   if (process.env.FIREFOX) return firefox.launch({ channel: "moz-firefox", executablePath: process.env.FIREFOX });
   const directories = (process.env.PATH ?? "").split(delimiter);
   const names = ["chromium", "chromium-browser", "google-chrome"];
