@@ -87,9 +87,10 @@ def prepare(options, results):
 
 
 def report(options, results):
-    directory, summary = results.path.parent, tables.summary(results)
+    directory = results.path.parent
+    summary = tables.headline(results, options.tls) if options.headline else tables.summary(results)
     (directory / "report.md").write_text(summary + tables.details(results), encoding="utf-8")
-    print(tables.headline(results) if options.headline else summary, flush=True)
+    print(summary, flush=True)
     if not options.no_plots:
         run([install.pypi("matplotlib") / "bin/python", "-m", "comparison.plots", directory], cwd=ROOT / "benches")
     say(f"The results are in {directory}")

@@ -31,14 +31,15 @@ def describe_runs(results):
     return text + "\nEach result is the median across rounds, with the minimum and maximum in parentheses.\n"
 
 
-def headline(results):
-    """The first table of docs/6-reference/performance.md."""
+def headline(results, is_secure):
+    """One of the first two tables of docs/6-reference/performance.md."""
     systems = results.systems()
     rows = []
     metrics = METRICS | {"idle": IDLE}
     for title, (name, metric) in HEADLINE.items():
         rows.append([title, *(spread(results, system, name, metrics[metric]) for system in systems)])
-    text = describe_runs(results) + table("Compared with etcd", ["Measure", *map(results.labels.get, systems)], rows)
+    header = ["Measure on secure clusters" if is_secure else "Measure", *map(results.labels.get, systems)]
+    text = describe_runs(results) + table("Compared with etcd", header, rows)
     return text + table("Failures", ["Step", "Error"], failures(results))
 
 
@@ -110,7 +111,7 @@ def workload(results, name):
             medians = [show(results.median(system, name, metric)) for metric in metrics]
             failed = sum(figures["failed"] for figures in rounds)
             rows.append([results.labels[system], *medians, show(failed), show(len(rounds))])
-    header = ["system", *(metric.title for metric in metrics), "failed in all", "rounds"]
+    header = ["system", *(metric.title for metric in metrics), "failed requests, all rounds", "rounds"]
     return table(WORKLOADS[name].title.capitalize(), header, rows)
 
 

@@ -216,7 +216,7 @@ HEADLINE = {
     "CPU time per linearizable read, 1 client (µs)": ("get-1", "cpu"),
     "CPU usage of an idle member (% of a core)": ("idle", "idle"),
     "Failover time after the leader is killed (ms)": ("outage", "gap"),
-    "Failover time with a request timeout of 250 ms (ms)": ("outage-retry", "gap"),
+    "Failover time after the leader is killed, with a 250 ms request timeout (ms)": ("outage-retry", "gap"),
 }
 LISTS = ["list-10000", "list-whole", "list-500", "list-count"]
 # The settings of each group's cluster.
