@@ -7,5 +7,7 @@ const { Etcd3 } = require('etcd3');
 const [hosts, directory, key] = process.argv.slice(2);
 const read = (name) => readFileSync(join(directory, name));
 const credentials = { rootCertificate: read('ca.pem'), certChain: read('client.pem'), privateKey: read('client-key.pem') };
-const client = new Etcd3({ hosts, credentials });
+// Node.js refuses an IP address as the TLS server name. Every member's certificate is also valid for localhost.
+const grpcOptions = { 'grpc.ssl_target_name_override': 'localhost' };
+const client = new Etcd3({ hosts, credentials, grpcOptions });
 client.put(key).value('value').exec().finally(() => client.close());
