@@ -219,7 +219,9 @@ impl Cloud {
             }
             Self::Gcs => {
                 let builder = configure(
-                    GoogleCloudStorageBuilder::from_env(),
+                    // Batches use the JSON API, which some compatible services lack. Its errors also omit the codes
+                    // by which `problem` recognizes a retention policy.
+                    GoogleCloudStorageBuilder::from_env().with_disable_bulk_delete(true),
                     settings,
                     GoogleCloudStorageBuilder::with_config,
                 );
