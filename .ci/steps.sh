@@ -493,9 +493,9 @@ step_build_releases() {
 }
 
 build_earlier() {
-    mkdir -p "$scratch/$1" && git archive "$1" | tar -x -C "$scratch/$1" || return
-    # Releases share their dependencies. Cargo would also take the crates of one release for those of another.
-    rm -rf "$target"/releases/debug/.fingerprint/quorate*
+    # Releases share a build directory, and some have the same version number. Cargo would reuse the crates of one
+    # release for the next, unless `--touch` makes the sources newer than the previous build.
+    mkdir -p "$scratch/$1" && git archive "$1" | tar --extract --touch --directory "$scratch/$1" || return
     CARGO_TARGET_DIR="$target/releases" CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
         cargo build --quiet --manifest-path "$scratch/$1/Cargo.toml" -p quorate-cli --bin quorate &&
         mv "$target/releases/debug/quorate" "$scratch/$1"
