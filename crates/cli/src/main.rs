@@ -51,6 +51,7 @@ use std::future::Future;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    quorate_server::configure_allocator();
     process::use_built_in_name_lookup();
     let outcome = match args::parse() {
         Command::Dev(options) => block_on(dev::run(options)),

@@ -14,6 +14,8 @@
 //! - Errors have etcd's code and text wherever etcd has such an error.
 //! - Nothing is opened, bound or changed before the configuration has been checked.
 
+#[cfg(feature = "global-allocator")]
+mod allocator;
 mod auth;
 mod background;
 mod bool_channel;
@@ -57,6 +59,9 @@ mod usage;
 #[doc(hidden)]
 pub use quorate::health::view;
 
+#[cfg(feature = "global-allocator")]
+#[doc(hidden)]
+pub use allocator::configure_allocator;
 #[doc(hidden)]
 pub use auth::current_access;
 pub use auth::{PasswordResetError, reset_root_password};
@@ -107,8 +112,3 @@ pub const ETCD_VERSION: &str = "3.7.1";
 
 /// The cluster version that etcd would report for a cluster whose members all have this release.
 pub const CLUSTER_VERSION: &str = "3.7.0";
-
-/// Each allocation passes through code of the crate that names the allocator, so the request path can inline it here.
-#[cfg(feature = "global-allocator")]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
