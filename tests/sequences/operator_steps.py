@@ -82,8 +82,11 @@ def change_address(world: World) -> None:
         cluster.move(node)
     else:
         command = ["ctl", "member", "update", member_id(world, node), *cluster.admin_flags()]
-        cluster.move(node)
+        cluster.machines.connect(node)
         cluster.administer(*command, "--peer-urls", node.peer_url)
+        # This comes last because the member reloads the certificate, which is not valid for its old address.
+        if world.layout.has("own-ca"):
+            cluster.renew_certificate(node)
     cluster.distribute()
     cluster.restart(node)
 
