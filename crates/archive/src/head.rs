@@ -92,7 +92,7 @@ impl Head {
         // with its millisecond timestamp, and the entry checksums, which extend back into earlier chunks.
         is_same_cluster
             && is_contiguous
-            && chunk.start == self.reached
+            && chunk.start.is_same_observation(&self.reached)
             && chunk.recent == self.recent.after(&chunk.entries)
     }
 
@@ -103,7 +103,7 @@ impl Head {
         self.cluster == other.cluster
             && self.next == other.next
             && self.last == other.last
-            && self.reached == other.reached
+            && self.reached.is_same_observation(&other.reached)
             && self.recent == other.recent
     }
 
@@ -132,3 +132,39 @@ impl Archive {
 
 /// A size hint for the read. Finding the exact size would cost an additional listing.
 const ASSUMED_CHUNK_BYTES: u64 = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::fixture::TestBackup;
+
+    #[test]
+    fn chunk_of_release_0_2_0_continues_a_vague_point() {
+        let (head, mut next) = vague_head_and_next_chunk();
+        next.start.vague_since = None;
+        assert!(head.is_continued_by(&next));
+    }
+
+    #[test]
+    fn chunk_that_starts_at_another_point_is_rejected() {
+        let changes: [fn(&mut Point); 3] = [
+            |point| point.index = point.index.next(),
+            |point| point.revision += 1,
+            |point| point.time += Duration::from_millis(1),
+        ];
+        for change in changes {
+            let (head, mut next) = vague_head_and_next_chunk();
+            change(&mut next.start);
+            assert!(!head.is_continued_by(&next), "{:?}", next.start);
+        }
+    }
+
+    fn vague_head_and_next_chunk() -> (Head, LogChunk) {
+        let mut chunk = TestBackup::load().chunk(2);
+        chunk.points.last_mut().unwrap().vague_since = Some(1);
+        let head = Head::after(Lineage(1), 2, &chunk);
+        let next = chunk.next();
+        assert!(head.is_continued_by(&next));
+        (head, next)
+    }
+}

@@ -52,6 +52,12 @@ impl Point {
         }
     }
 
+    /// Whether both points record the same state at the same time. `vague_since` is ignored, because release 0.2.0
+    /// drops that field when it repeats the last point of a chunk that a later release wrote.
+    pub(crate) fn is_same_observation(&self, other: &Self) -> bool {
+        self.index == other.index && self.revision == other.revision && self.time == other.time
+    }
+
     pub(crate) fn millis(&self) -> u64 {
         millis_of(self.time)
     }
