@@ -9,7 +9,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 
 /// Makes the allocator return freed memory to the operating system after one second. Call it at the start of `main`.
 ///
-/// By default, mimalloc waits four times as long. That adds about a seventh to the resident heap of a small member
+/// By default, mimalloc waits four times as long. That adds about a sixth to the resident heap of a small member
 /// under a heavy write load.
 pub fn configure_allocator() {
     mimalloc::option_set(mi_option_arena_purge_mult, 1);
