@@ -159,6 +159,17 @@ mod tests {
         }
     }
 
+    #[test]
+    fn end_is_compared_by_restore_point_without_its_vagueness() {
+        let (head, _) = vague_head_and_next_chunk();
+        let mut other = head;
+        other.reached.vague_since = None;
+        assert!(head.is_same_end(&other));
+
+        other.reached.revision += 1;
+        assert!(!head.is_same_end(&other));
+    }
+
     fn vague_head_and_next_chunk() -> (Head, LogChunk) {
         let mut chunk = TestBackup::load().chunk(2);
         chunk.points.last_mut().unwrap().vague_since = Some(1);
