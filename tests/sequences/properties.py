@@ -50,7 +50,8 @@ def follow_advice(world: World) -> None:
         statuses = {node: status_or_error(world, node) for node in machines}
         if all(status["state"] == "healthy" for status in statuses.values()):
             if stopped := [node.name for node in machines if not is_running(node)]:
-                raise Failure(f"status is wrongly healthy: {stopped} are not running")
+                rows = "".join(f"\n  on {node.name}: {member_states(status)}" for node, status in statuses.items())
+                raise Failure(f"status is wrongly healthy: {stopped} are not running{rows}")
             world.roles = {member["name"]: member["role"] for member in statuses[machines[0]]["members"]}
             names = {node.name for node in machines}
             if missing := names - world.roles.keys():
@@ -92,6 +93,10 @@ def status_or_error(world: World, node: Node) -> Json:
 
 def summary(status: Json) -> str:
     return f"{status['state']}; {[problem['text'] for problem in status['problems']]}; {status['next_step']}"
+
+
+def member_states(status: Json) -> str:
+    return ", ".join(f"{member['name']} {member['state']}" for member in status["members"])
 
 
 def advised_command(world: World, status: Json) -> tuple[str, ...] | None:
