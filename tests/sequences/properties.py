@@ -6,7 +6,6 @@ import shlex
 import shutil
 from collections import Counter
 from functools import partial
-from typing import Literal
 
 from installation import is_running
 from launcher import Failure, Json, Node, Unanswered
@@ -19,9 +18,6 @@ MAX_COMMANDS = 3
 ROUNDS_BEFORE_ACTING = 4
 # Members update their health about once a second, so the first reports can predate the last write.
 MAX_OUTDATED_REPORTS = 5
-
-# A machine, and the flags with which `recover` should run on it.
-Advice = tuple[Node, tuple[str, ...]]
 
 
 def check_all(world: World) -> None:
@@ -42,10 +38,10 @@ def follow_advice(world: World) -> None:
     """Starts members and runs the commands that `status` prints, until it says "Healthy" on every machine."""
     cluster = world.cluster
     machines = world.rng.sample(cluster.listed, len(cluster.listed))
-    rounds: Counter[Advice] = Counter()
+    rounds: Counter[tuple[Node, tuple[str, ...]]] = Counter()
     executed: list[str] = []
 
-    def attempt() -> Advice | Literal["healthy"]:
+    def attempt() -> bool:
         # Members that have refused to start stay stopped for a round, so that their machines can give advice.
         statuses = {node: status_or_error(world, node) for node in machines}
         if all(status["state"] == "healthy" for status in statuses.values()):
@@ -62,26 +58,22 @@ def follow_advice(world: World) -> None:
             # The same holds for the role of a member that has just joined, or has just been promoted.
             if set(world.roles.values()) - {"leader", "follower", "witness", "standby"}:
                 raise Unanswered(f"the roles have not settled: {world.roles}")
-            return "healthy"
+            return True
 
         rounds.update(
             (node, command) for node in machines if (command := advised_command(world, statuses[node])) is not None
         )
-        for advice, count in rounds.most_common(1):
+        for (node, command), count in rounds.most_common(1):
             if count >= ROUNDS_BEFORE_ACTING:
-                return advice
+                executed.append(f"{command} on {node.name}")
+                if len(executed) > MAX_COMMANDS:
+                    raise Failure(f"the advice does not converge: {executed}")
+                world.recover(node, *command)
+                rounds.clear()
         cluster.start_stopped()
         raise Unanswered("".join(f"\n  on {node.name}: {summary(status)}" for node, status in statuses.items()))
 
-    # Commands run outside the wait. Otherwise a slow one would use up the deadline before its result is examined.
-    while (result := cluster.wait("a healthy status", attempt, every=1)) != "healthy":
-        node, command = result
-        executed.append(f"{command} on {node.name}")
-        if len(executed) > MAX_COMMANDS:
-            raise Failure(f"the advice does not converge: {executed}")
-        world.recover(node, *command)
-        rounds.clear()
-        cluster.start_stopped()
+    cluster.wait("a healthy status", attempt, every=1)
 
 
 def status_or_error(world: World, node: Node) -> Json:
