@@ -261,6 +261,31 @@ def test_stopped_directory_is_read_but_not_changed(deployment: Deployment) -> No
     deployment.status(a, "--endpoints", a.client_url, code=USAGE)
 
 
+@pytest.mark.quick
+def test_unresponsive_local_member_is_reported_after_a_recovery_without_it(deployment: Deployment) -> None:
+    a, b = deployment.bootstrap("ab", managed=False)
+    b.kill()
+    a.stop()
+    deployment.recover(a, "--yes")
+    deployment.start(a)
+    wait_for_status(deployment, a, HEALTHY)
+
+    def examine_from_b() -> Json | None:
+        """On a busy machine, `status` can miss its deadline for the report of member a."""
+        status = deployment.status(b, "-w", "json").json
+        return status if status["accepts_writes"] and any(column(status, "data")) else None
+
+    # This is the state of a member that has locked its directory, but does not listen on its peer port.
+    with (b.data / "LOCK").open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        status = deployment.wait("the status of the recovered cluster", examine_from_b)
+
+    assert status["state"] == "degraded"
+    assert column(status, "name") == ["a", "b"]
+    [problem] = [problem for problem in status["problems"] if problem["member"] == "b"]
+    assert "another process is using the data directory" in problem["text"]
+
+
 def test_members_without_data_are_told_to_recover(deployment: Deployment) -> None:
     a, b, c = deployment.bootstrap(backup=True)
     for node in (b, c):

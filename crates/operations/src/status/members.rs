@@ -42,6 +42,11 @@ pub(super) fn list(evidence: &Evidence) -> Vec<Member> {
     let is_working = evidence.views.iter().any(View::accepts_writes);
     let listed = evidence.survey.peers.keys();
     names.extend(listed.filter(|name| !is_working || is_expected(evidence, name)));
+    // The cluster may have continued without the local member, whose failure must still be reported.
+    let local = &evidence.survey.local;
+    if unreachable_reason(evidence, local).is_some() {
+        names.insert(local);
+    }
     names.into_iter().map(|name| describe(evidence, name)).collect()
 }
 
