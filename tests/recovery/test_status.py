@@ -261,17 +261,35 @@ def test_stopped_directory_is_read_but_not_changed(deployment: Deployment) -> No
     deployment.status(a, "--endpoints", a.client_url, code=USAGE)
 
 
-@pytest.mark.quick
-def test_unresponsive_local_member_is_reported_after_a_recovery_without_it(deployment: Deployment) -> None:
+def recover_without_one_member(deployment: Deployment) -> Node:
+    """Returns the stopped member "b", which the recovered cluster does not include."""
     a, b = deployment.bootstrap("ab", managed=False)
     b.kill()
     a.stop()
     deployment.recover(a, "--yes")
     deployment.start(a)
     wait_for_status(deployment, a, HEALTHY)
+    return b
+
+
+@pytest.mark.quick
+def test_slow_local_member_outside_the_cluster_is_reported(deployment: Deployment) -> None:
+    b = recover_without_one_member(deployment)
+
+    def attempt() -> bool:
+        """On a busy machine, the other member can miss the command's deadline."""
+        code, status = status_with_slow_log(deployment, b)
+        return code == DEGRADED and 'missing member "b"' in status["problems"][0]["text"]
+
+    deployment.wait("a report of the missing member", attempt)
+
+
+@pytest.mark.quick
+def test_unresponsive_local_member_outside_the_cluster_is_reported(deployment: Deployment) -> None:
+    b = recover_without_one_member(deployment)
 
     def examine_from_b() -> Json | None:
-        """On a busy machine, `status` can miss its deadline for the report of member a."""
+        """On a busy machine, the other member can miss the command's deadline."""
         status = deployment.status(b, "-w", "json").json
         return status if status["accepts_writes"] and any(column(status, "data")) else None
 

@@ -157,7 +157,8 @@ fn use_present_addresses(client: &mut LocalMember, survey: &Survey) -> bool {
 
 /// Returns the survey and the views of the listed members.
 ///
-/// Unless a member accepts writes, this waits for the survey beyond `deadline`, and then restarts `deadline`.
+/// Unless the cluster accepts writes and includes the local member, this waits for the survey beyond `deadline`, and
+/// then restarts `deadline`.
 async fn survey_and_query(
     client: &LocalMember,
     deadline: &mut Deadline,
@@ -169,15 +170,17 @@ async fn survey_and_query(
         query(client, listed(), deadline.instant())
     );
     let views = views?;
-    if survey.is_ok() || views.iter().any(View::accepts_writes) {
+    let was_working = views.iter().any(View::accepts_writes);
+    let lists_local = |view: &View| view.members.iter().any(|member| member.name == client.name);
+    if survey.is_ok() || (was_working && views.iter().any(lists_local)) {
         return Ok((survey.context(SLOW_DISK).flatten(), views));
     }
 
-    // The advice for an outage depends on the local data.
+    // The advice for an outage, or for a member outside the cluster, depends on the local data.
     let mut survey = wait_for_disk(pending_survey).await.flatten();
     // The outage may have ended during the wait, which makes the survey outdated.
     let views = query(client, listed(), Deadline::start().instant()).await?;
-    if survey.is_ok() && views.iter().any(View::accepts_writes) {
+    if survey.is_ok() && !was_working && views.iter().any(View::accepts_writes) {
         survey = Err(anyhow!("it took so long to read that it may be outdated"));
     }
     *deadline = Deadline::start();
