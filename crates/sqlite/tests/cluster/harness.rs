@@ -18,6 +18,7 @@ pub(super) struct Cluster {
     listeners: BTreeMap<u64, Arc<TcpListener>>,
     members: BTreeMap<u64, Box<dyn Member>>,
     directory: TempDir,
+    retained_entries: u64,
 }
 
 impl Cluster {
@@ -31,7 +32,15 @@ impl Cluster {
             listeners: (1..=size).map(listener).collect(),
             members: BTreeMap::new(),
             directory: TempDir::new().unwrap(),
+            retained_entries: RETAINED_ENTRIES,
         }
+    }
+
+    /// Members append entries while they are idle, so a slow test would otherwise lose the start of the log.
+    pub(super) fn without_compaction() -> Self {
+        let mut cluster = Self::new();
+        cluster.retained_entries = 1_000_000;
+        cluster
     }
 
     pub(super) fn restored<S: Build>(backup: &Path) -> Self {
@@ -57,7 +66,7 @@ impl Cluster {
         config.listener = Some(Arc::clone(&self.listeners[&id]));
         config.request_timeout = TIMEOUT;
         config.learn_patience = Some(false);
-        config.limits.retained_entries = RETAINED_ENTRIES;
+        config.limits.retained_entries = self.retained_entries;
         config
     }
 

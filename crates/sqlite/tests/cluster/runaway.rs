@@ -109,7 +109,7 @@ fn decision_arrives_behind_more_entries_than_a_member_normally_buffers() {
 
 #[test]
 fn raised_limit_admits_the_write_but_does_not_change_the_past() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::without_compaction();
     cluster.start_all::<Usual>();
     cluster.write(1, "");
     cluster.stop(3);
