@@ -144,7 +144,16 @@ def test_request_limits_are_compared(new_migration: Callable[..., Migration], se
 
 
 def test_check_causes_no_failed_handshake(new_migration: Callable[..., Migration]) -> None:
-    migration = new_migration(security=Security.MUTUAL_TLS).begin()
+    migration = new_migration(security=Security.MUTUAL_TLS)
+    migration.start_etcd()
+    # A command that cannot connect diagnoses the endpoint without TLS, which a starting member can log as a failure.
+    for node in migration.quorate.listed:
+        migration.start_replica(node)
+    for node in migration.quorate.listed:
+        migration.wait_for_log(node, "ready to serve client requests")
+
+    migration.wait_until_verified()
+    migration.prepare()
 
     assert "TLS handshake failed" not in migration.quorate.listed[0].log()
 
