@@ -110,7 +110,7 @@ def roll_back(reader, upgrade, previous):
     """Follows "Rolling back", so that the upgrade starts from the previous release."""
     (loop,) = [command for command in upgrade if "dpkg" in command.code]
     # The changelog's rollback steps require these writes, because the previous guide has just replaced members.
-    reader.run("for value in $(seq 16); do quorate ctl put rollback $value; done")
+    reader.run("for value in $(seq 16); do quorate ctl put rollback $value; done && await_backup")
     reader.run(f"cp {Path(previous).resolve()} quorate.deb")
     reader.follow(loop)
     version = subprocess.check_output([previous, "--version"], text=True).split()[1]
