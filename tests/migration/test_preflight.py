@@ -146,9 +146,9 @@ def test_request_limits_are_compared(new_migration: Callable[..., Migration], se
 def test_check_causes_no_failed_handshake(new_migration: Callable[..., Migration]) -> None:
     migration = new_migration(security=Security.MUTUAL_TLS)
     migration.start_etcd()
-    # A command that cannot connect diagnoses the endpoint without TLS, which a starting member can log as a failure.
     for node in migration.quorate.listed:
         migration.start_replica(node)
+    # A command that cannot connect diagnoses the endpoint without TLS, which a starting member can log as a failure.
     for node in migration.quorate.listed:
         migration.wait_for_log(node, "ready to serve client requests")
 
