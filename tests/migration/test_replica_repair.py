@@ -3,7 +3,7 @@
 import signal
 from collections.abc import Callable
 
-from live_migration import Migration, Security
+from live_migration import Migration, Security, private
 from migration_checks import assert_same_data, preflight_errors
 from migration_data import has_key, put
 
@@ -34,7 +34,8 @@ def test_shorter_ttl_in_etcd_fails_the_check_of_a_rollback(single: Migration) ->
     quorate.call("lease/revoke", {"ID": 7})
     quorate.call("lease/grant", {"ID": 7, "TTL": 800})
     single.start(etcd)
-    single.wait_until_verified()
+    # The replicator may or may not have reported the lease by now, so this waits only for etcd.
+    single.revision(private(etcd))
 
     [error] = preflight_errors(single)
 
