@@ -4,7 +4,7 @@
 
 quorate=$target/release/quorate
 rig=$target/release/rig
-releases=(5410fcf 8922ebc 172da0d7 0c4710a5 cf3fb8d5)
+releases=(5410fcf 8922ebc 172da0d7 0c4710a5 cf3fb8d5 ad03112c)
 # The other targets take minutes to build: docs/internals/fuzzing.md.
 fuzz_targets=(peer command wal bbolt snapshot stored store segments lab archive)
 
@@ -509,6 +509,7 @@ step_upgrade() {
     check "upgrade from 0.2.0" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[2]}/quorate" "$quorate"
     check "upgrade from 0.2.1" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[3]}/quorate" "$quorate"
     check "upgrade from 0.2.2" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[4]}/quorate" "$quorate"
+    check "upgrade from 0.2.3" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[5]}/quorate" "$quorate"
 }
 
 # Reads, failover, lease renewals, health reports, snapshot transfers and recovery work beside earlier releases.

@@ -222,7 +222,7 @@ spec:
               app.kubernetes.io/name: quorate
       containers:
         - name: quorate
-          image: "localhost/quorate/etcd:3.7.1-quorate.0.2.3"
+          image: "localhost/quorate/etcd:3.7.1-quorate.0.3.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -335,7 +335,7 @@ spec:
         - name: peer
           command: [quorate, kubernetes, certificates]
           args: ["quorate-peer-tls=*.quorate-members.quorate.svc.cluster.local"]
-          image: "localhost/quorate/etcd:3.7.1-quorate.0.2.3"
+          image: "localhost/quorate/etcd:3.7.1-quorate.0.3.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -387,7 +387,7 @@ spec:
           args:
             - --endpoints=http://quorate-0.quorate-members.quorate.svc.cluster.local:2379,http://quorate-1.quorate-members.quorate.svc.cluster.local:2379
             - --config-map=quorate-begun
-          image: "localhost/quorate/etcd:3.7.1-quorate.0.2.3"
+          image: "localhost/quorate/etcd:3.7.1-quorate.0.3.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:

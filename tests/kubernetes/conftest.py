@@ -29,7 +29,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("kubernetes", "Kubernetes scenarios")
     group.addoption("--chart-image", type=path, help="image archive for the chart's pods (default: built from --quorate)")
     group.addoption("--previous-quorate", type=path, help="binary of the release from which the upgrade scenarios start")
-    group.addoption("--previous-commit", default="cf3fb8d5", help="commit of that release, for its chart (default: release 0.2.2)")
+    group.addoption("--previous-commit", default="ad03112c", help="commit of that release, for its chart (default: release 0.2.3)")
     group.addoption("--secrets-mb", type=int, default=1000, help="total size of the large Secrets (default: 1000)")
     group.addoption("--store-mib", type=int, default=512, help="memory limit of the store with the large Secrets (default: 512)")
     group.addoption("--switch-rate", type=int, default=100, help="writes per second during the cutovers (default: 100)")
