@@ -334,7 +334,7 @@ step_follow() {
 
 # A continuous backup in a folder and in S3 restores any revision, and outlives lost members, dead buckets and mistakes.
 step_continuous_backup() {
-    needs etcdctl:etcd-client etcd:etcd-server && needs_s3 && build_release || return
+    needs etcdctl:etcd-client etcd:etcd-server faketime && needs_s3 && build_release || return
     # These scenarios mostly wait, so they all run at once.
     scenarios "continuous backup" 900 tests/backup -m quick -n 36
 }

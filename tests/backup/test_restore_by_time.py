@@ -52,6 +52,31 @@ def test_leader_clock_skew_affects_neither_retention_nor_timestamps(scenario: Sc
     cluster.backup("verify", "--max-age", "5m")
 
 
+@with_stores(["directory"], quick="directory")
+def test_wrong_clock_of_a_lone_member_deletes_nothing(scenario: Scenario) -> None:
+    cluster = scenario.new_cluster()
+    (node,) = cluster.enlist("a")
+    clock = FakeClock(node.folder / "clock")
+    node.wrapper = clock.wrapper
+    cluster.flags = ["--backup-retention", "1h"]
+    cluster.start_and_back_up()
+    before = set(cluster.store.names())
+
+    # Each jump makes the previous full backup old. A restart must not make the member trust its own timestamps.
+    for jump in range(1, 5):
+        bases = {name for name in cluster.store.names() if ".end-" in name}
+        clock.set(jump * 30 * DAY)
+        if jump == 2:
+            node.kill()
+            cluster.start_all()
+        cluster.put(f"after jump {jump}")
+        cluster.wait("a full backup", lambda known=bases: any(".end-" in name for name in set(cluster.store.names()) - known))
+    cluster.put("last")
+    last = cluster.wait_for_backup()
+    assert before <= set(cluster.store.names())
+    assert cluster.spans() == [(1, 1, last)]
+
+
 def dated_writes(cluster: BackedCluster, count: int) -> dict[int, float]:
     """Writes slowly. Returns, for each revision, a time at which it was the latest."""
     moments = {}
@@ -172,3 +197,16 @@ def test_time_formats_are_parsed(scenario: Scenario) -> None:
         ), f"--time {advice} does not give the revision {revision}"
     cluster.start_all()
     cluster.settle()
+
+
+@with_stores(["directory"], quick="directory")
+def test_verify_fails_for_an_old_backup_by_default(scenario: Scenario) -> None:
+    cluster = scenario.new_cluster()
+    (node,) = cluster.enlist("a")
+    clock = FakeClock(node.folder / "clock")
+    clock.set(-DAY)
+    node.wrapper = clock.wrapper
+    cluster.start_and_back_up()
+    node.kill()
+    assert_command_fails(cluster, cluster.command("verify"), "older than --max-age")
+    cluster.backup("verify", "--max-age", "2d")

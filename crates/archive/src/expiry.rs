@@ -14,11 +14,12 @@
 //! No progress is stored: the next leader derives the remaining work from a listing.
 //!
 //! The caller is a leader. It takes a step only while the newest base and its log are verified. It cancels expiry when
-//! no usable base remains, or when the members stop agreeing on their backup settings. It derives `now` from the
-//! voters' clocks, because one fast clock would expire recent history.
+//! no usable base remains, or when the members stop agreeing on their backup settings.
 //!
 //! Invariants:
 //!
+//! - The cutoff is old both by its timestamp and by the [retention clock](crate::retention_clock), so no system clock
+//!   can make history expire early.
 //! - Older bases expire only after the cutoff was read successfully. They are the fallback if it is corrupt.
 //! - Chunks are deleted only after the bases that need them.
 //! - Each step that deletes first confirms that the head is still in the bucket. Otherwise it could delete from
@@ -101,7 +102,7 @@ impl Archive {
     ) -> Result<Expired, ArchiveError> {
         let Expirable { lineages, mut bases } = self.expirable(head)?;
         // Without a cutoff, even the oldest base may be needed to restore a time within the retention period.
-        let Some(position) = cutoff_position(&bases, now, retention) else {
+        let Some(position) = self.confirmed_cutoff(&bases, head, now, retention)? else {
             return Ok(Expired::Nothing);
         };
         let age = now.duration_since(bases[position].name.point.time);
@@ -117,6 +118,28 @@ impl Archive {
         }
         let cutoff = ReadBack::new(bases.swap_remove(position));
         Ok(Expired::Bases(BaseExpiry { cutoff }))
+    }
+
+    /// Returns the position of the newest base that is older than `retention` by both clocks.
+    fn confirmed_cutoff(
+        &self,
+        mut bases: &[Base],
+        head: &Head,
+        now: SystemTime,
+        retention: Duration,
+    ) -> Result<Option<usize>, ArchiveError> {
+        while let Some(position) = cutoff_position(bases, now, retention) {
+            // A base records no reading, so the first chunk after it stands in for it. That can only make it younger.
+            let name = bases[position].name;
+            let age = self
+                .chunk(name.lineage, name.log.object)?
+                .and_then(|chunk| head.retention_time.duration_since(chunk.retention_time()).ok());
+            if age.is_some_and(|age| age >= retention) {
+                return Ok(Some(position));
+            }
+            bases = &bases[..position];
+        }
+        Ok(None)
     }
 
     /// Lists what this leader may delete from. The result is empty if its ownership of the backup is in doubt.

@@ -38,6 +38,8 @@ pub(crate) struct Head {
     pub(crate) recent: Recent,
     /// A time at which `reached` was the cluster's latest state.
     pub(crate) as_of: SystemTime,
+    /// The reading of the [retention clock](crate::retention_clock) when the chunk was written.
+    pub(crate) retention_time: SystemTime,
     /// The highest revision in earlier lineages. Every chunk repeats it, so that it survives their expiry.
     pub(crate) highest_before: u64,
     /// Whether all earlier lineages count as closed (replaced by a successor), because release 0.2.0, which does not
@@ -64,6 +66,7 @@ impl Head {
             reached: chunk.reached(),
             recent: chunk.recent,
             as_of: chunk.as_of,
+            retention_time: chunk.retention_time(),
             highest_before: chunk.highest_before,
             closes_earlier: chunk.closes_earlier,
             // Release 0.2.0 records no lease and writes nothing while idle, so there is no interval to wait for.
@@ -123,10 +126,14 @@ impl Archive {
     ///
     /// This is not a lock: later chunks may exist, and the bucket may change after the call.
     pub(crate) fn has_head(&self, head: &Head) -> Result<bool, ArchiveError> {
-        let name = head.lineage.log_object(head.last_chunk_number());
-        // The outer error, such as a failed request, proves nothing. The inner one means missing or corrupt.
-        let stored = self.log_object(&Object::unlisted(name, ASSUMED_CHUNK_BYTES))?;
-        Ok(stored.is_ok_and(|chunk| head.is_derived_from(&chunk)))
+        let stored = self.chunk(head.lineage, head.last_chunk_number())?;
+        Ok(stored.is_some_and(|chunk| head.is_derived_from(&chunk)))
+    }
+
+    /// Reads a chunk by its number. Returns `None` if it is missing or corrupt. An error proves neither.
+    pub(crate) fn chunk(&self, lineage: Lineage, number: u64) -> Result<Option<LogChunk>, ArchiveError> {
+        let object = Object::unlisted(lineage.log_object(number), ASSUMED_CHUNK_BYTES);
+        Ok(self.log_object(&object)?.ok())
     }
 }
 

@@ -77,6 +77,7 @@ mod read_back;
 mod recent;
 mod replay;
 mod retention;
+mod retention_clock;
 mod shipper;
 mod survey;
 mod takeover;

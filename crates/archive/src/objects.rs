@@ -81,6 +81,8 @@ pub(crate) struct LogChunk {
     pub(crate) restored_as: Option<ClusterId>,
     /// The addresses of the writer's voters, and the seats of its members. Empty before release 0.2.3.
     pub(crate) voters: Placement,
+    /// The reading of the [retention clock](crate::retention_clock). `None` before release 0.3.0.
+    pub(crate) retention_clock: Option<SystemTime>,
 }
 
 /// The checksums of the last entries up to some index. Comparing index and term is not enough for clones of a cluster:
@@ -181,6 +183,11 @@ impl LogChunk {
     /// The last point up to the last entry. In a chunk that was cut at its size limit, further entries can follow it.
     pub(crate) fn reached(&self) -> Point {
         self.points.last().copied().unwrap_or(self.start)
+    }
+
+    /// The reading of the retention clock when this chunk was written.
+    pub(crate) fn retention_time(&self) -> SystemTime {
+        self.retention_clock.unwrap_or(self.as_of)
     }
 
     /// The total size of the entries in this chunk and all earlier ones.

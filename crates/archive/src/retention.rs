@@ -9,8 +9,8 @@
 //! |---- expired ----| cutoff   |----- retention period -----|
 //! ```
 //!
-//! The caller derives `now` from the voters' clocks, and expires nothing while the members disagree on the retention
-//! period. A listing does not reveal corruption, so it also reads the whole cutoff base before deleting older ones.
+//! The caller expires nothing while the members disagree on the retention period. A listing reveals neither corruption
+//! nor a wrong clock, so it also checks the cutoff's age by the retention clock, and reads all of that base.
 //!
 //! Invariants:
 //!
@@ -239,6 +239,7 @@ mod tests {
             closes_earlier: false,
             restored_as: None,
             voters: crate::Placement::default(),
+            retention_clock: None,
         };
         Tip {
             lineage: Lineage(lineage),

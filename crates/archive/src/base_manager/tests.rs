@@ -29,6 +29,17 @@ fn history_expires_while_uploads_fail() {
 }
 
 #[test]
+fn clock_that_jumps_ahead_expires_nothing() {
+    let mut leader = Leader::new();
+    leader.now += DAY * 30;
+    leader.run(RETENTION - DAY);
+    assert_eq!(leader.base_revisions(), [8, 23]);
+
+    leader.run(DAY * 2);
+    assert_eq!(leader.base_revisions(), [23]);
+}
+
+#[test]
 fn uploads_start_while_expiry_fails() {
     let mut leader = Leader::new();
     leader.backup.ignore_deletions();
@@ -102,6 +113,7 @@ impl Leader {
             });
             // The bucket is so slow that a step takes the whole expiry interval.
             self.now += self.manager.policy.check_every;
+            self.head.retention_time += self.manager.policy.check_every;
         }
     }
 

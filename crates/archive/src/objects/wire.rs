@@ -65,6 +65,7 @@ impl LogChunk {
             restored_as: self.restored_as.map(|cluster| cluster.0),
             addresses: self.voters.addresses.iter().cloned().collect(),
             seats: self.voters.seats.iter().copied().collect(),
+            retention_clock: self.retention_clock.map(millis_of),
         };
         wire.encode_to_vec()
     }
@@ -110,6 +111,7 @@ impl LogChunk {
                 addresses: wire.addresses.into_iter().collect(),
                 seats: wire.seats.into_iter().collect(),
             },
+            retention_clock: wire.retention_clock.map(time_at),
         })
     }
 }
@@ -219,6 +221,9 @@ struct WireLog {
     addresses: Vec<String>,
     #[prost(fixed64, repeated, tag = "16")]
     seats: Vec<u64>,
+    /// In milliseconds since 1970.
+    #[prost(uint64, optional, tag = "17")]
+    retention_clock: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]

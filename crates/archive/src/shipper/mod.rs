@@ -43,6 +43,7 @@ use crate::objects::{COMPARED_ENTRIES, LogChunk, Point, Writer};
 use crate::placement::Placement;
 use crate::policy::{MAX_HEARTBEAT_INTERVAL, Policy};
 use crate::recent::{read, read_recent};
+use crate::retention_clock::RetentionClock;
 
 /// The writer of a lineage's log.
 #[derive(Debug)]
@@ -53,6 +54,7 @@ pub(crate) struct Shipper {
     /// The monotonic time of the last upload, from which the next heartbeat is scheduled.
     written_at: Duration,
     ownership: Ownership,
+    retention_clock: RetentionClock,
 }
 
 /// The member's state at the start of a step.
@@ -96,6 +98,7 @@ impl Shipper {
             head: None,
             written_at: Duration::ZERO,
             ownership: Ownership::new(policy.lease()),
+            retention_clock: RetentionClock::default(),
         }
     }
 
@@ -198,6 +201,8 @@ impl Shipper {
                 if may_be_untested {
                     self.require_conditional_writes(source.writer)?;
                 }
+                // From now on, this process can vouch for the time that passes.
+                self.retention_clock.read(chunk.retention_time(), source.now);
                 Ok(Some(Head::after(tip.lineage, tip.last, chunk)))
             }
             // No lineage can be continued, but this cluster may start one. `closing` is the open lineage it replaces.
@@ -213,7 +218,7 @@ impl Shipper {
                 {
                     return Ok(None);
                 }
-                self.begin(next, self.archive.highest_revision(&tips)?, source, goal)
+                self.begin(next, &tips, source, goal)
             }
         }
     }
@@ -255,10 +260,17 @@ impl Shipper {
     fn begin(
         &mut self,
         lineage: Lineage,
-        highest_before: u64,
+        tips: &[Tip],
         source: &Source<'_>,
         goal: Point,
     ) -> Result<Option<Head>, ArchiveError> {
+        let highest_before = self.archive.highest_revision(tips)?;
+        // This lineage will expire the cluster's earlier ones, so it continues their retention clock.
+        let own_chunks = tips
+            .iter()
+            .filter(|tip| tip.is_of(source.writer))
+            .filter_map(Tip::object);
+        let recorded = own_chunks.map(LogChunk::retention_time).max();
         let first = LogChunk {
             writer: source.writer.clone(),
             after: goal.index,
@@ -274,6 +286,10 @@ impl Shipper {
             closes_earlier: false,
             restored_as: None,
             voters: source.voters.clone(),
+            retention_clock: Some(
+                self.retention_clock
+                    .read(recorded.unwrap_or(goal.time), source.now),
+            ),
         };
 
         self.archive.bucket.create_folder(&lineage.directory())?;
@@ -349,7 +365,7 @@ impl Shipper {
     }
 
     /// Builds the chunk that continues `head` with `entries`.
-    fn next_chunk(&self, head: &Head, entries: Vec<Entry>, source: &Source<'_>) -> LogChunk {
+    fn next_chunk(&mut self, head: &Head, entries: Vec<Entry>, source: &Source<'_>) -> LogChunk {
         let last = Index(head.last.0 + entries.len() as u64);
         let mut points = source.points.to_vec();
         // Earlier points belong to earlier chunks. A later one would announce a state that the log does not reach.
@@ -372,6 +388,7 @@ impl Shipper {
             closes_earlier: head.closes_earlier,
             restored_as: None,
             voters: source.voters.clone(),
+            retention_clock: Some(self.retention_clock.read(head.retention_time, source.now)),
         }
     }
 

@@ -181,3 +181,22 @@ fn placement_matches_the_golden_file() {
     assert_eq!(hex, include_str!("../../tests/golden/placement-v1.hex").trim());
     assert_eq!(LogChunk::decode(bytes.into()), Some(chunk));
 }
+
+#[test]
+fn retention_clock_matches_the_golden_file() {
+    let mut chunk = TestBackup::load().chunk(3).next();
+    assert_eq!(
+        chunk.retention_time(),
+        chunk.as_of,
+        "earlier releases record no reading"
+    );
+    let without_reading = chunk.encode().len();
+    chunk.retention_clock = Some(crate::objects::time_at(1_800_000_000_000));
+    let bytes = chunk.encode();
+    let hex = String::from_iter(bytes[without_reading..].iter().map(|byte| format!("{byte:02x}")));
+    assert_eq!(
+        hex,
+        include_str!("../../tests/golden/retention-clock-v1.hex").trim()
+    );
+    assert_eq!(LogChunk::decode(bytes.into()), Some(chunk));
+}

@@ -460,7 +460,18 @@ impl ContinuousBackup {
         let store = self.store.lock();
         let retention = self.policy.retention;
         let contents = &store.locations[0];
-        let is_old = |made: Time| made + 2 * retention < env.now();
+        // Only a running backup can vouch for the time that passes, so its outages do not count.
+        let chunks = contents
+            .objects
+            .iter()
+            .filter(|(name, _)| log_number(name).is_some());
+        let mut written = Vec::from_iter(chunks.map(|(_, (_, made))| *made).chain([env.now()]));
+        written.sort_unstable();
+        let is_old = |made: Time| {
+            let gaps = written.array_windows().filter(|[from, _]| *from >= made);
+            let running = gaps.map(|[from, to]| to.since(*from)).filter(|gap| *gap <= LEASE);
+            running.sum::<Duration>() > 2 * retention
+        };
         let is_plain = ledger.harmed_at.is_none() && !ledger.has_copy && !ledger.has_wrong_time;
         let is_heard = |(owner, heard): &(_, Time)| *owner == cluster && env.now() < *heard + LEASE;
         let is_alive = !is_plain || contents.owners.values().any(is_heard);
