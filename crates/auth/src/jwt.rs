@@ -8,8 +8,12 @@ use std::time::Duration;
 
 use jsonwebtoken::{Algorithm, AlgorithmFamily as Family, DecodingKey, EncodingKey, Header, Validation};
 use quorate_kv::{AuthRevision, Credentials, MemberId, UnixSeconds, UserName};
-use serde::{Deserialize, Serialize};
+use rustls::pki_types::PrivateSec1KeyDer;
+use rustls::pki_types::pem::PemObject;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Number;
 use tonic::Status;
+use yasna::models::ObjectIdentifier;
 
 use crate::config::{AuthTokenError, JwtConfig};
 use crate::issuer_clock::{is_in_future, own_time};
@@ -30,12 +34,44 @@ pub struct Jwt {
 #[derive(Serialize, Deserialize)]
 struct Claims {
     username: String,
-    revision: u64,
-    /// The expiry time in seconds since 1970.
-    exp: u64,
+    revision: Number,
+    /// The expiry time in seconds since 1970. Without it, the token is valid until its revision is outdated.
+    #[serde(
+        default,
+        deserialize_with = "not_null",
+        skip_serializing_if = "Option::is_none"
+    )]
+    exp: Option<Number>,
+    /// The time before which the token is invalid.
+    #[serde(
+        default,
+        deserialize_with = "not_null",
+        skip_serializing_if = "Option::is_none"
+    )]
+    nbf: Option<Number>,
     /// Absent in tokens of etcd and of earlier releases.
     #[serde(default, rename = "quorate")]
     issue: Option<Issue>,
+}
+
+impl Claims {
+    /// RFC 7519, sections 4.1.4 and 4.1.5. Both times can have a fraction.
+    fn is_valid_at(&self, now: UnixSeconds) -> bool {
+        let has_passed = |time: &Number| time.as_f64().is_some_and(|time| time <= now.0 as f64);
+        !self.exp.as_ref().is_some_and(has_passed) && self.nbf.as_ref().is_none_or(has_passed)
+    }
+
+    /// Like etcd, this accepts a number that is not written as an integer, such as `3.0` or `1e18`.
+    #[allow(clippy::cast_possible_truncation, reason = "etcd truncates it too")]
+    fn revision(&self) -> Option<AuthRevision> {
+        let truncated = || self.revision.as_f64().map(|number| number as u64);
+        self.revision.as_u64().or_else(truncated).map(AuthRevision)
+    }
+}
+
+/// A time of `null` is malformed, and must not make a token valid forever.
+fn not_null<'de, D: Deserializer<'de>>(claim: D) -> Result<Option<Number>, D::Error> {
+    Number::deserialize(claim).map(Some)
 }
 
 /// The origin of a token.
@@ -55,7 +91,7 @@ impl Jwt {
         let family = algorithm.family();
         let private = config.private_key.as_deref().map(read).transpose()?;
         let public = config.public_key.as_deref().map(read).transpose()?;
-        let signing = private.as_ref().map(|key| key.signing(family)).transpose()?;
+        let signing = private.as_ref().map(|key| key.signing(algorithm)).transpose()?;
         let checking = match (&public, &private, &signing) {
             // A secret signs and verifies, so there is no public key.
             (_, Some(private), _) if family == Family::Hmac => private.checking(family)?,
@@ -68,6 +104,9 @@ impl Jwt {
         let mut validation = Validation::new(algorithm);
         // The library would go by the clock of this member.
         validation.validate_exp = false;
+        validation.required_spec_claims.clear();
+        // Like etcd, a member has no audience name. Its key alone decides which tokens are meant for it.
+        validation.validate_aud = false;
         let jwt = Jwt {
             algorithm,
             signing,
@@ -103,12 +142,15 @@ impl Jwt {
         let issue = data.claims.issue.as_ref();
         let issuer = issue.and_then(|issue| u64::from_str_radix(&issue.member, 16).ok());
         let now = issuer.map(MemberId).and_then(time_at).unwrap_or_else(own_time);
-        if data.claims.exp < now.0 || issue.is_some_and(|issue| is_in_future(UnixSeconds(issue.at), now)) {
+        let is_postdated = issue.is_some_and(|issue| is_in_future(UnixSeconds(issue.at), now));
+        // RFC 7515, section 4.1.11: a token that depends on an unknown extension is invalid.
+        let needs_extension = data.header.crit.is_some();
+        if is_postdated || needs_extension || !data.claims.is_valid_at(now) {
             return None;
         }
         Some(Credentials {
+            revision: data.claims.revision()?,
             user: UserName::parse(data.claims.username).ok()?,
-            revision: AuthRevision(data.claims.revision),
         })
     }
 
@@ -121,8 +163,10 @@ impl Jwt {
         let UnixSeconds(now) = own_time();
         let claims = Claims {
             username: credentials.user.to_string(),
-            revision: credentials.revision.0,
-            exp: now.saturating_add(self.ttl.as_secs()),
+            revision: credentials.revision.0.into(),
+            // `now` is rounded down, so the extra second lets the token live for its whole TTL.
+            exp: Some(now.saturating_add(self.ttl.as_secs()).saturating_add(1).into()),
+            nbf: None,
             issue: Some(Issue {
                 member: format!("{:x}", issuer.0),
                 at: now,
@@ -149,9 +193,7 @@ impl Jwt {
             .map_err(|_| problem("the private key cannot be used with the configured sign-method"))?;
         match self.check(&token, |_| None) {
             Some(_) => Ok(()),
-            None => Err(problem(
-                "the private key does not match pub-key, or ttl is less than one second",
-            )),
+            None => Err(problem("the private key does not match pub-key")),
         }
     }
 }
@@ -185,12 +227,16 @@ fn read(path: &Path) -> Result<KeyFile<'_>, AuthTokenError> {
 }
 
 impl KeyFile<'_> {
-    fn signing(&self, family: Family) -> Result<EncodingKey, AuthTokenError> {
+    fn signing(&self, algorithm: Algorithm) -> Result<EncodingKey, AuthTokenError> {
+        let family = algorithm.family();
         self.check_length(family)?;
         self.of(match family {
             Family::Hmac => EncodingKey::from_secret(&self.bytes),
             Family::Rsa => EncodingKey::from_rsa_pem(&self.bytes),
-            Family::Ec => EncodingKey::from_ec_pem(&self.bytes),
+            Family::Ec => match PrivateSec1KeyDer::from_pem_slice(&self.bytes) {
+                Ok(key) => Ok(EncodingKey::from_ec_der(&to_pkcs8(&key, algorithm))),
+                Err(_) => EncodingKey::from_ec_pem(&self.bytes),
+            },
             Family::Ed => EncodingKey::from_ed_pem(&self.bytes),
         })
     }
@@ -223,6 +269,27 @@ impl KeyFile<'_> {
     }
 }
 
+/// Wraps a key from `openssl ecparam` in PKCS #8 (RFC 5958), which is the only form that the library reads.
+fn to_pkcs8(key: &PrivateSec1KeyDer<'_>, algorithm: Algorithm) -> Vec<u8> {
+    let curve = if algorithm == Algorithm::ES256 { P256 } else { P384 };
+    yasna::construct_der(|writer| {
+        writer.write_sequence(|info| {
+            info.next().write_u8(0);
+            info.next().write_sequence(|identifier| {
+                identifier
+                    .next()
+                    .write_oid(&ObjectIdentifier::from_slice(EC_PUBLIC_KEY));
+                identifier.next().write_oid(&ObjectIdentifier::from_slice(curve));
+            });
+            info.next().write_bytes(key.secret_sec1_der());
+        });
+    })
+}
+
+// The object identifiers of RFC 5480.
+const EC_PUBLIC_KEY: &[u64] = &[1, 2, 840, 10045, 2, 1];
+const P256: &[u64] = &[1, 2, 840, 10045, 3, 1, 7];
+const P384: &[u64] = &[1, 3, 132, 0, 34];
 const MIN_SECRET: usize = 32;
 const NOT_SHOWN: &str = "the value must be the path of a file, and is not shown because it may be a secret";
 
@@ -310,8 +377,9 @@ mod tests {
         let signed = |at: u64, member: Option<&str>| {
             let claims = Claims {
                 username: "alice".to_owned(),
-                revision: 7,
-                exp: at + 60,
+                revision: 7.into(),
+                exp: Some((at + 61).into()),
+                nbf: None,
                 issue: member.map(|member| Issue {
                     member: member.to_owned(),
                     at,
@@ -338,6 +406,54 @@ mod tests {
         // Tokens of etcd name no member.
         assert_eq!(jwt.check(&signed(own, None), |_| None), Some(alice()));
         assert_eq!(jwt.check(&signed(own - 61, None), |_| None), None);
+    }
+
+    #[test]
+    fn claims_of_other_issuers_are_judged_like_etcd() {
+        let secret = "s".repeat(32);
+        let jwt = Keys::new((&secret, &secret)).load("HS256");
+        let now = own_time().0;
+        for (extra, is_valid) in [
+            (serde_json::json!({}), true),
+            (serde_json::json!({"aud": "store", "iss": "tokens.test"}), true),
+            (serde_json::json!({"aud": ["a", "b"], "revision": 7.0}), true),
+            (
+                serde_json::json!({"exp": now as f64 + 3600.5, "nbf": now as f64 - 1.5}),
+                true,
+            ),
+            (serde_json::json!({"nbf": now + 3600}), false),
+            (serde_json::json!({"nbf": "soon"}), false),
+            (serde_json::json!({"exp": now}), false),
+            (serde_json::json!({"exp": -1}), false),
+            (serde_json::json!({"exp": null}), false),
+            (serde_json::json!({"exp": "4102444800"}), false),
+        ] {
+            let mut claims = serde_json::json!({"username": "alice", "revision": 7});
+            claims
+                .as_object_mut()
+                .unwrap()
+                .extend(extra.as_object().unwrap().clone());
+            let token = jsonwebtoken::encode(
+                &Header::new(jwt.algorithm),
+                &claims,
+                jwt.signing.as_ref().unwrap(),
+            );
+            let checked = jwt.check(&Token::signed(token.unwrap()), |_| None);
+            assert_eq!(checked, is_valid.then(alice), "{claims}");
+        }
+    }
+
+    #[test]
+    fn key_from_openssl_ecparam_signs_tokens() {
+        let files = (
+            include_str!("testdata/ecparam.key"),
+            include_str!("testdata/ecparam.pub"),
+        );
+        let jwt = Keys::new(files).load("ES256");
+        assert_eq!(
+            jwt.check(&jwt.sign(&alice(), ISSUER).unwrap(), |_| None),
+            Some(alice())
+        );
     }
 
     #[test]

@@ -141,8 +141,7 @@ impl Session {
 ///
 /// The state of this member may be outdated: it may identify the user at an old revision, or as anonymous
 /// because authentication was off. An action refused for that reason had no effect, so it can be repeated
-/// with the client's new identity. The loop ends, because each repetition requires a change of users, and the
-/// revision in a signed token never changes.
+/// with the client's new identity. The loop ends, because each repetition requires a change of users.
 async fn act_as<T, A>(
     node: &Node,
     evidence: &PresentedCredentials,
@@ -311,10 +310,12 @@ impl Node {
             Tokens::Simple => self.identify_simple(token).await,
             Tokens::Jwt(jwt) => {
                 let credentials = jwt.check(token, |issuer| self.time_at(issuer));
-                let credentials = credentials.ok_or(EtcdError::InvalidAuthToken)?;
+                let mut credentials = credentials.ok_or(EtcdError::InvalidAuthToken)?;
                 if credentials.revision > self.shared().auth_status().revision {
                     // Another member issued the token at a revision that this member has not reached yet.
                     self.confirm_current().await?;
+                    // As in etcd, another issuer can name a future revision, so that its tokens survive changes to users.
+                    credentials.revision = credentials.revision.min(self.shared().auth_status().revision);
                 }
                 Ok(Caller::User(credentials))
             }

@@ -246,6 +246,12 @@ async fn signed_tokens_are_void_when_users_change() {
     alice.log_in("alice", &password("alice")).await.unwrap();
     alice.try_put("a/1").await.unwrap();
 
+    // Another issuer has signed `{"username":"alice","revision":999,"aud":"a"}` with the same secret.
+    let foreign = "eyJhbGciOiJIUzI1NiJ9.eyJ1c2VybmFtZSI6ImFsaWNlIiwicmV2aXNpb24iOjk5OSwiYXVkIjoiYSJ9.\
+        3595Y-4CbgFq0XHx5-Jld5cL3MchUkF6rnn9MFdU6D0";
+    alice.showing(Some(foreign)).try_put("a/1").await.unwrap();
+    check_denied(alice.showing(Some(foreign)).try_put("b").await);
+
     let token = alice.token().unwrap();
     let (head, signature) = token.rsplit_once('.').unwrap();
     let (header, claims) = head.split_once('.').unwrap();
