@@ -79,17 +79,11 @@ impl ReadAhead {
         let read = |found| self.store.log.read(found).map(drop);
         self.records.into_iter().try_for_each(read)?;
         for range in &self.ranges {
-            // A comparison ends at the first key that fails it, so it reads no more than applying it will.
-            range.holds(&self.store)?;
-            // But another write may come first, and let it go on to a value that is known to be lost.
-            let (lost, mut keys) = (
-                self.store.lost_records(),
-                self.store.index.keys(&range.keys, Revision::NEWEST),
-            );
-            while !lost.is_empty()
-                && let Some(entry) = keys.next_alive()
-            {
-                self.store.refuse_lost(&lost, &entry)?;
+            // A comparison ends at the first key that fails it. But another write may change that key before this
+            // command is applied, so the values after it must be readable too.
+            let mut keys = self.store.index.keys(&range.keys, Revision::NEWEST);
+            while let Some(entry) = keys.next_alive() {
+                range.holds_for(&self.store, &entry)?;
             }
         }
         Ok(())

@@ -221,7 +221,8 @@ impl Compare {
         }
     }
 
-    fn holds_for(&self, store: &Store, entry: &Entry) -> Result<bool, Error> {
+    /// True if the condition holds for one key.
+    pub(crate) fn holds_for(&self, store: &Store, entry: &Entry) -> Result<bool, Error> {
         Ok(match &self.operand {
             Operand::Version(operand) => self.relation.holds(&entry.version, operand),
             Operand::Create(operand) => self.relation.holds(&entry.create, operand),

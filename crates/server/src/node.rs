@@ -181,7 +181,15 @@ impl Node {
     /// Brings the values that a command needs into memory. If one is lost, the command is refused here: once it is
     /// committed, no member could apply it or anything after it.
     async fn read_ahead(&self, caller: Caller, command: Box<Command>) -> Result<(), Status> {
-        let read = self.read_local(Query::ReadAhead(caller, command));
+        let query = Query::ReadAhead(caller, command);
+        // An outdated state may lack the very value that is lost.
+        let read = async {
+            if self.is_catching_up() {
+                self.read(query).await
+            } else {
+                self.read_local(query).await
+            }
+        };
         let answer = tokio::time::timeout(self.config.request_timeout(), read).await;
         answer!(answer.map_err(|_elapsed| EtcdError::Timeout)??, ReadAhead).map_err(translate::refused)
     }

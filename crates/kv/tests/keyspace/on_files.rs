@@ -43,6 +43,27 @@ fn a_damaged_value_is_named_and_never_served() {
     assert_eq!(keyspace.range_at_once(&keys_only).unwrap().kvs.len(), 2);
 }
 
+#[test]
+fn a_range_comparison_is_refused_if_any_value_that_it_may_reach_is_damaged() {
+    let mut files = Files::new();
+    let mut keyspace = files.keyspace();
+    put(&mut keyspace, "b", "1");
+    put(&mut keyspace, "a", "2");
+    files.flush();
+    files.damage_first_record();
+    // It fails at `a` now, but a write that is ordered before it could change that.
+    let command = Command::Txn(Txn {
+        compares: vec![compare(
+            KeyRange::all(),
+            Relation::Equal,
+            Operand::Value("1".into()),
+        )],
+        success: vec![Op::Put(Put::new("c", ""))],
+        failure: Vec::new(),
+    });
+    assert!(keyspace.read_ahead(&command).unwrap().try_read().is_err());
+}
+
 fn finished(keyspace: &Keyspace, mut hashing: HashProgress) -> Result<HashKv, Error> {
     loop {
         if let HashStep::Done(hash) = keyspace.reader().hash_step(&mut hashing, 200)? {
