@@ -57,15 +57,15 @@ async fn a_lock_is_a_key_of_the_lease_and_free_again_without_it() {
     let again = lock().await;
     assert_eq!(again.key, "l/abc");
     assert_eq!(
-        client.get("l/abc").await.unwrap().version,
-        1,
+        client.get("l/abc").await.unwrap().create_revision,
+        kv.create_revision,
         "its holder has it already"
     );
 
     let unlocked = service.unlock(UnlockRequest { key: locked.key }).await.unwrap();
     assert_eq!(
         unlocked.into_inner().header.unwrap().revision,
-        kv.create_revision + 1
+        again.header.unwrap().revision + 1
     );
     assert!(client.get("l/abc").await.is_none());
 }
@@ -157,6 +157,31 @@ async fn a_waiter_that_goes_away_leaves_the_queue() {
     queue(&mut client, &["l/1", "l/3"]).await;
     unlock(&cluster, &first).await;
     assert_eq!(last.await.unwrap().unwrap(), "l/3");
+}
+
+#[tokio::test]
+async fn abandoned_call_does_not_release_the_claim_of_its_retry() {
+    let (cluster, mut client) = Cluster::start_with_leases(1, &[1, 2]).await;
+    let first = wait(&cluster, 0, 1).await.unwrap().unwrap();
+    let abandoned = wait(&cluster, 0, 2);
+    queue(&mut client, &["l/1", "l/2"]).await;
+    let calls = async |series| metric(&cluster, 0, series, &[("grpc_method", "Lock")]).await;
+    let written = client.get("l/2").await.unwrap().mod_revision;
+    let retry = wait(&cluster, 0, 2);
+    eventually("the retry has taken over the claim", async || {
+        cluster.client(0).get("l/2").await.unwrap().mod_revision > written
+    })
+    .await;
+
+    abandoned.abort();
+    eventually("the abandoned call has ended", async || {
+        calls("grpc_server_handled_total").await >= 2.0
+    })
+    .await;
+    client.put("barrier", "").await;
+    unlock(&cluster, &first).await;
+    assert_eq!(retry.await.unwrap().unwrap(), "l/2");
+    queue(&mut client, &["l/2"]).await;
 }
 
 #[tokio::test]
