@@ -233,6 +233,8 @@ impl Managed {
     /// is set, this member never bootstraps an empty cluster. `machine` must return the state machine in its
     /// initial state.
     ///
+    /// If you drop the future, a disk operation that it has begun still finishes, and keeps the data directory locked.
+    ///
     /// # Errors
     /// Returns the same errors as [`Replica::start`]. Data corruption is returned as an error only in a
     /// single-member cluster. In a larger cluster, the member recovers automatically.

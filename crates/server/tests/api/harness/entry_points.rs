@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use quorate::archive::ArchiveConfig;
 use quorate::health::Cause;
 use quorate::managed::Managed;
+use quorate::storage::is_locked;
 use quorate::{ClusterSecret, Config, PeerCredentials, PeerTls, ReplicaOf, StateMachine, Typed};
 use quorate_operations::cluster_file::{ClusterFile, FILE_NAME, Settings, parse_members};
 use quorate_operations::{Application, Member, MemberFlags};
@@ -153,14 +154,14 @@ impl Deployment {
         let (waiting, task): (Box<dyn Fn() -> _ + Send + Sync>, _) = match self.entry_point {
             EntryPoint::EtcdFlags | EntryPoint::MembersFile => {
                 let process = Arc::new(self.server_process(member));
-                let task = tokio::spawn(run_server(Arc::clone(&process), shared, stopping));
+                let task = spawn_process(run_server(Arc::clone(&process), shared, stopping));
                 (Box::new(move || process.waiting()), task)
             }
             EntryPoint::Library | EntryPoint::ManagedLibrary => {
                 let managed = (self.entry_point == EntryPoint::ManagedLibrary)
                     .then(|| Managed::from_file(format!("m{member}"), self.path("members")).unwrap());
                 let config = self.library_config(member);
-                let task = tokio::spawn(run_library(managed.clone(), config, shared, stopping));
+                let task = spawn_process(run_library(managed.clone(), config, shared, stopping));
                 (Box::new(move || managed.as_ref()?.waiting()), task)
             }
             EntryPoint::ClusterFile => {
@@ -169,7 +170,7 @@ impl Deployment {
                 flags.data_dir = Some(self.data_dir(member));
                 let application = Application::new("register", Typed::<Register>::default);
                 let member = Arc::new(application.member(&flags).unwrap());
-                let task = tokio::spawn(run_application(Arc::clone(&member), shared, stopping));
+                let task = spawn_process(run_application(Arc::clone(&member), shared, stopping));
                 (Box::new(move || member.waiting()), task)
             }
         };
@@ -197,10 +198,19 @@ impl Deployment {
     }
 
     pub(crate) async fn stop(&mut self, member: usize) {
-        if let Some(process) = self.processes[member].take() {
-            drop(process.stop);
-            process.task.await.unwrap();
-        }
+        let Some(process) = self.processes[member].take() else {
+            return;
+        };
+        drop((process.stop, process.waiting, process.observed));
+        process.task.await.unwrap();
+        // A start that was canceled may have produced a node, whose threads keep the lock until they have stopped.
+        let directory = self.data_dir(member);
+        retry(async || {
+            (!is_locked(&directory))
+                .then_some(())
+                .ok_or("the directory is in use")
+        })
+        .await;
     }
 
     pub(crate) async fn stop_all(&mut self) {
@@ -375,6 +385,20 @@ async fn run_application(
     });
     let exit = served.await.err().map(|error| error.to_string());
     observed.lock().unwrap().exit = exit;
+}
+
+/// Runs a member on its own runtime, which waits for the member's blocking work when it is dropped. Canceling a start
+/// does not interrupt that work, so it could otherwise write to a directory that the test is replacing.
+fn spawn_process(member: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    tokio::task::spawn_blocking(|| {
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        runtime
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap()
+            .block_on(member);
+    })
 }
 
 async fn run_library(
