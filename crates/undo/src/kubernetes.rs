@@ -39,7 +39,9 @@ struct Metadata {
 impl Object {
     /// The object with this key and value, or `None` if the key is not one of Kubernetes.
     pub(crate) fn read(key: &[u8], value: &[u8]) -> Option<Object> {
-        let (resource, name) = split(key)?;
+        let Some((resource, name)) = split(key) else {
+            return Self::read_outside_registry(key, value);
+        };
         let [resource, name] = [resource, name].map(|bytes| String::from_utf8_lossy(bytes).into_owned());
         let (kind, metadata) = decode(value).filter(|(kind, _)| !kind.is_empty()).unzip();
         let kind = kind.unwrap_or_else(|| resource.clone());
@@ -47,6 +49,25 @@ impl Object {
             kind,
             name,
             resource,
+            metadata,
+        })
+    }
+
+    /// Recognizes an object by its value, since an API server may use another `--etcd-prefix`.
+    fn read_outside_registry(key: &[u8], value: &[u8]) -> Option<Object> {
+        let (kind, metadata) = if value.starts_with(b"k8s:enc:") {
+            ("encrypted".to_owned(), None)
+        } else {
+            // Every value of the API server starts in one of these ways, so other values need not be parsed.
+            let starts = [&b"k8s\0"[..], br#"{"apiVersion":""#, br#"{"kind":""#];
+            starts.iter().find(|start| value.starts_with(start))?;
+            let (kind, metadata) = decode(value).filter(|(_, metadata)| !metadata.uid.is_empty())?;
+            (kind, Some(metadata))
+        };
+        Some(Object {
+            resource: format!("{}s", kind.to_lowercase()),
+            kind,
+            name: String::from_utf8_lossy(key).into_owned(),
             metadata,
         })
     }
@@ -139,7 +160,7 @@ fn stage<'a>(change: &'a Change, depths: &mut Depths<'a>) -> Stage {
         Verb::Revert if object.is_namespace() => Stage::First,
         _ if object.is_namespace() => Stage::Last,
         Verb::Delete => Stage::Deleted(depth),
-        _ if object.resource.ends_with("/customresourcedefinitions") => Stage::First,
+        _ if object.resource.ends_with("customresourcedefinitions") => Stage::First,
         Verb::Restore | Verb::Revert => Stage::Written(depth),
     }
 }
@@ -338,6 +359,19 @@ mod tests {
             ("b/x/b", stored("B", "b", &["a"])),
         ];
         assert_eq!(order(&circle), "B A");
+    }
+
+    #[test]
+    fn objects_are_recognized_under_any_prefix() {
+        let kind = |value: &[u8]| Some(Object::read(b"/tenant/pods/shop/a", value)?.kind);
+        assert_eq!(kind(&stored("Pod", "p", &[])).unwrap(), "Pod");
+        assert_eq!(
+            kind(br#"{"apiVersion":"a/v1","kind":"Shop","metadata":{"uid":"c"}}"#).unwrap(),
+            "Shop"
+        );
+        assert!(kind(b"k8s:enc:aescbc:v1:key1:...").is_some());
+        assert_eq!(kind(br#"{"kind":"shoe"}"#), None);
+        assert_eq!(kind(b"text"), None);
     }
 
     #[test]

@@ -3,8 +3,9 @@
 //! - It is a client. It needs only etcd's API ([`Store`]), and has the rights of its user.
 //! - [`Undo::preview`] compares two fixed revisions, and [`Undo::write`] writes what that has found, and nothing else.
 //! - Ordinary keys are written in one transaction, or in few. Memory holds one of them at a time.
-//! - Keys under `/registry/` are Kubernetes' objects. Each gets a revision of its own, in the order of `kubernetes`.
-//!   The plan holds their values, so that a compaction cannot stop the undo halfway.
+//! - Kubernetes' objects are the keys under `/registry/`, and others whose values have its formats. Each gets a
+//!   revision of its own, in the order of `kubernetes`. The plan holds their values, so that a compaction cannot
+//!   stop the undo halfway.
 //! - An error is a [`tonic::Status`] whose message is a sentence for the user.
 //!
 //! This crate is a part of `quorate-server` and `quorate-ctl`. What those do not re-export may change in any release.

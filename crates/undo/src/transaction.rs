@@ -3,7 +3,8 @@
 //! - A server limits the length of each list of operations. Three nested levels, each with a third of the limit,
 //!   hold 74,088 operations in place of 128.
 //! - Comparisons cannot be nested in this way. So many changes are guarded by ranges, in which no key may be newer
-//!   than the preview. A range notices every write, but no deletion.
+//!   than the preview. A range notices every write, but no deletion. A put with `ignore_lease` fails on a deleted key,
+//!   and is used wherever the lease stays the same.
 
 use bytes::Bytes;
 use quorate_etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -12,6 +13,7 @@ use quorate_etcd_api::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
+use crate::Conflicts;
 use crate::changes::Change;
 use crate::kubernetes::REGISTRY;
 
@@ -71,38 +73,48 @@ impl Batch {
     }
 }
 
-/// The transaction for changes that fit into one. It fails if a key was written after the revision `seen`.
-pub(crate) fn build(changes: &[Change], seen: i64, limits: Limits) -> TxnRequest {
-    let mut success: Vec<RequestOp> = changes.iter().map(operation).collect();
-    let compare = if changes.len() <= limits.max_txn_ops.max(1) {
+/// The transaction for changes that fit into one. Unless conflicts are overwritten, it fails if a key was written or
+/// deleted after the revision `seen`.
+pub(crate) fn build(changes: &[Change], seen: i64, limits: Limits, conflicts: Conflicts) -> TxnRequest {
+    let is_guarded = conflicts == Conflicts::Keep;
+    let is_nested = changes.len() > limits.max_txn_ops.max(1);
+    let mut success = Vec::from_iter(
         changes
             .iter()
-            .map(|change| {
-                guard(
-                    change,
-                    CompareResult::Equal,
-                    change.now.as_ref().map_or(0, |kv| kv.mod_revision),
-                )
-            })
-            .collect()
-    } else {
-        while success.len() > limits.width() {
-            success = success.chunks(limits.width()).map(nested).collect();
-        }
-        let span = |span: &[Change]| Compare {
-            range_end: [&span[span.len() - 1].key[..], b"\0"].concat().into(),
-            ..guard(&span[0], CompareResult::Less, seen + 1)
-        };
-        // No range reaches across the keys of Kubernetes, which are written all the time. That can take one more.
-        let length = changes.len().div_ceil(limits.width() - 1);
-        let sides = changes.chunk_by(|one, next| (one.key < REGISTRY) == (next.key < REGISTRY));
-        sides.flat_map(|side| side.chunks(length)).map(span).collect()
+            .map(|change| operation(change, is_guarded && is_nested)),
+    );
+    while is_nested && success.len() > limits.width() {
+        success = success.chunks(limits.width()).map(nested).collect();
+    }
+    let compare = match (is_guarded, is_nested) {
+        (false, _) => Vec::new(),
+        (true, false) => changes.iter().map(unchanged).collect(),
+        (true, true) => range_guards(changes, seen, limits),
     };
     TxnRequest {
         compare,
         success,
         failure: Vec::new(),
     }
+}
+
+fn range_guards(changes: &[Change], seen: i64, limits: Limits) -> Vec<Compare> {
+    let span = |span: &[Change]| Compare {
+        range_end: [&span[span.len() - 1].key[..], b"\0"].concat().into(),
+        ..guard(&span[0], CompareResult::Less, seen + 1)
+    };
+    // No range reaches across the keys of Kubernetes, which are written all the time. That can take one more.
+    let length = changes.len().div_ceil(limits.width() - 1);
+    let sides = changes.chunk_by(|one, next| (one.key < REGISTRY) == (next.key < REGISTRY));
+    sides.flat_map(|side| side.chunks(length)).map(span).collect()
+}
+
+fn unchanged(change: &Change) -> Compare {
+    guard(
+        change,
+        CompareResult::Equal,
+        change.now.as_ref().map_or(0, |kv| kv.mod_revision),
+    )
 }
 
 /// The operation that reads a key.
@@ -126,9 +138,17 @@ fn guard(change: &Change, result: CompareResult, revision: i64) -> Compare {
     }
 }
 
-fn operation(change: &Change) -> RequestOp {
+fn operation(change: &Change, detects_deletion: bool) -> RequestOp {
     let key = change.key.clone();
     let request = Some(match &change.then {
+        Some(then) if detects_deletion && change.now.as_ref().is_some_and(|now| now.lease == then.lease) => {
+            Request::RequestPut(PutRequest {
+                key,
+                value: then.value.clone(),
+                ignore_lease: true,
+                ..PutRequest::default()
+            })
+        }
         Some(then) => Request::RequestPut(PutRequest {
             key,
             value: then.value.clone(),

@@ -177,11 +177,12 @@ impl<S: Store, P: FnMut(usize)> Writer<'_, S, P> {
     }
 
     fn transaction(&self, changes: &[Change]) -> TxnRequest {
-        let mut request = transaction::build(changes, self.undo.revisions.current, self.undo.limits);
-        if self.conflicts == Conflicts::Overwrite {
-            request.compare.clear();
-        }
-        request
+        transaction::build(
+            changes,
+            self.undo.revisions.current,
+            self.undo.limits,
+            self.conflicts,
+        )
     }
 }
 
@@ -200,6 +201,10 @@ fn with_advice(status: &Status, new_preview: &str) -> Status {
         "run the undo with --max-request-bytes set to the value configured on the server"
     } else if is(EtcdError::LeaseNotFound) {
         "a lease expired or was revoked after the preview; run a new undo preview"
+    } else if is(EtcdError::KeyNotFound) {
+        &format!(
+            "a key was deleted after the preview, so this transaction was not applied; run {new_preview}"
+        )
     } else if is(EtcdError::PermissionDenied) {
         "undo requires write permission on all keys that it changes"
     } else {

@@ -179,6 +179,25 @@ fn a_write_after_the_preview_is_kept_unless_forced() {
 }
 
 #[test]
+fn a_deletion_after_the_preview_of_many_keys_is_kept() {
+    check(async |member| {
+        for value in ["old", "new"] {
+            for part in 0..2 {
+                let puts = String::from_iter((0..100).map(|n| format!("put k/{part}{n:02} {value}\n")));
+                ensure!(member.run("txn", &format!("\n{puts}\n\n"), None)?.0);
+            }
+        }
+        let (has_succeeded, text) = member.run("undo --prefix k/ --to 3", "y\n", Some("del k/150"))?;
+        ensure!(
+            !has_succeeded && text.contains("deleted after the preview"),
+            "{text}"
+        );
+        ensure!(!member.ok("get --prefix k/")?.contains("old"));
+        member.says("undo --prefix k/ --to 3 -y", "1 to restore, 199 to revert")
+    });
+}
+
+#[test]
 fn a_key_gets_its_lease_back_only_while_that_lives() {
     check(async |member| {
         let granted = member.ok("lease grant 600")?;
