@@ -7,11 +7,8 @@
 //!   otherwise turn into the default value, which the client cannot have meant.
 
 use bytes::Bytes;
-use prost_reflect::prost::Message;
-use prost_reflect::{
-    DeserializeOptions, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, SerializeOptions,
-};
-use serde_json::{Serializer, Value};
+use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
+use serde_json::Serializer;
 use thiserror::Error;
 use tonic::Status;
 
@@ -82,16 +79,7 @@ impl MessageType {
         if json.trim_ascii().is_empty() {
             return Ok(Bytes::new());
         }
-        let mut value: Value = serde_json::from_slice(json).map_err(JsonError::NotJson)?;
-        prepare(&mut value, &self.0)?;
-        // Unknown fields are gone already. The library refuses unknown values of enums by the same option.
-        let options = DeserializeOptions::new().deny_unknown_fields(true);
-        let message = DynamicMessage::deserialize_with_options(self.0.clone(), value, &options);
-        let message = message.map_err(|problem| JsonError::NotTheMessage {
-            message: self.0.name().to_owned(),
-            problem,
-        })?;
-        Ok(message.encode_to_vec().into())
+        crate::encode::encode(&self.0, json).map(Bytes::from)
     }
 
     /// Appends an encoded message to `json`.
@@ -108,54 +96,10 @@ impl MessageType {
     }
 }
 
-/// Removes unknown fields, and refuses numbers that JSON would round.
-fn prepare(value: &mut Value, message: &MessageDescriptor) -> Result<(), JsonError> {
-    let Value::Object(fields) = value else {
-        return Ok(());
-    };
-    let find = |name: &str| {
-        let field = message.get_field_by_json_name(name);
-        field.or_else(|| message.get_field_by_name(name))
-    };
-    fields.retain(|name, _| find(name).is_some());
-    for (name, value) in fields {
-        if let Some(field) = find(name) {
-            prepare_field(value, &field)?;
-        }
-    }
-    Ok(())
-}
-
-fn prepare_field(value: &mut Value, field: &FieldDescriptor) -> Result<(), JsonError> {
-    if let Value::Array(values) = value {
-        return values.iter_mut().try_for_each(|value| prepare_one(value, field));
-    }
-    prepare_one(value, field)
-}
-
-fn prepare_one(value: &mut Value, field: &FieldDescriptor) -> Result<(), JsonError> {
-    match (value, field.kind()) {
-        (value, Kind::Message(message)) => prepare(value, &message),
-        (Value::Number(number), _)
-            if number
-                .as_f64()
-                .is_some_and(|n| number.is_f64() && n.abs() > EXACT) =>
-        {
-            Err(JsonError::OutOfRange {
-                field: field.name().to_owned(),
-                number: number.to_string(),
-            })
-        }
-        _ => Ok(()),
-    }
-}
-
-/// The limit up to which every integer has an exact floating-point representation: 2 to the 53rd.
-const EXACT: f64 = 9_007_199_254_740_992.0;
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use prost::Message;
     use prost_reflect::DescriptorPool;
     use quorate_etcd_api::DESCRIPTOR_SET;
     use quorate_etcd_api::etcdserverpb::*;
@@ -254,6 +198,19 @@ mod tests {
         }
         let deep = format!("{}1", r#"{"success":[{"request_txn":"#.repeat(1000));
         assert!(refused("TxnRequest", &deep).contains("recursion limit"));
+    }
+
+    #[test]
+    fn only_lists_of_messages_can_be_long() {
+        let list = |element: &str| vec![element; 2000].join(",");
+        let txn: TxnRequest = read(
+            "TxnRequest",
+            &format!(r#"{{"new":[{0}],"success":[{0}]}}"#, list("{}")),
+        );
+        assert_eq!(txn.success.len(), 2000);
+        let urls = format!(r#"{{"peerURLs":[{}]}}"#, list(r#""""#));
+        assert!(refused("MemberAddRequest", &urls).contains("at most 1024 elements"));
+        assert!(refused("PutRequest", r#"{"key":[[]]}"#).contains("invalid type: sequence"));
     }
 
     #[test]

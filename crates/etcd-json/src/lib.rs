@@ -9,6 +9,7 @@
 //! This crate is a part of `quorate-server`. What that crate does not re-export may change in any release.
 
 mod documents;
+mod encode;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;

@@ -256,8 +256,9 @@ pub(super) struct Connections {
     #[arg(long, value_name = "ORIGINS", value_parser = list::<String>, default_value = "", hide_default_value = true)]
     pub(super) cors: List<String>,
     /// Comma-separated host names accepted in the Host header of non-TLS HTTP requests. Use * to accept all host
-    /// names
-    #[arg(long, value_name = "HOSTS", value_parser = list::<String>, default_value = "*")]
+    /// names [default: browsers must use an IP address, a name without a dot or an advertised name, and other clients
+    /// can use any name]
+    #[arg(long, value_name = "HOSTS", value_parser = list::<String>, default_value = "", hide_default_value = true)]
     pub(super) host_whitelist: List<String>,
 }
 

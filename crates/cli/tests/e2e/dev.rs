@@ -62,7 +62,7 @@ async fn a_taken_port_leaves_the_directory_as_it_was() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_loopback_only_names_of_loopback_are_served() -> anyhow::Result<()> {
+async fn browser_cannot_use_a_foreign_host_name() -> anyhow::Result<()> {
     let site = Site::new();
     let _dev = site.spawn(&site.dev_line())?;
     greeting(&site).await?;
@@ -72,7 +72,7 @@ async fn on_loopback_only_names_of_loopback_are_served() -> anyhow::Result<()> {
         (&site.address.to_string(), 200),
         ("rebound.example", 421),
     ] {
-        let head = format!("GET /dashboard/ HTTP/1.0\r\nHost: {host}:22379\r\n");
+        let head = format!("GET /dashboard/ HTTP/1.0\r\nHost: {host}:22379\r\nSec-Fetch-Site: none\r\n");
         ensure!(http((site.address, 22379), &head, "")?.0 == status, "{host}");
     }
     Ok(())

@@ -98,13 +98,9 @@ pub(super) fn check_edit(dashboard: &Dashboard, extensions: &Extensions) -> Resu
     }
 }
 
-/// The headers for the response to a request with this path and these headers.
-pub(super) async fn response_headers(node: &Node, path: &str, request: &HeaderMap) -> HeaderMap {
+/// The headers for the response to a request with these headers. `members` is the result of [`member_origins`].
+pub(super) fn response_headers(members: &[String], request: &HeaderMap) -> HeaderMap {
     let origin = request.get(header::ORIGIN);
-    let members = match path == ROOT || origin.is_some() {
-        true => member_origins(node).await,
-        false => Vec::new(),
-    };
     let fixed = HeaderValue::from_static;
     let policy = HeaderValue::try_from(format!("{POLICY} {}", members.join(" ")));
     let mut headers = HeaderMap::new();
@@ -122,7 +118,11 @@ pub(super) async fn response_headers(node: &Node, path: &str, request: &HeaderMa
     headers
 }
 
-async fn member_origins(node: &Node) -> Vec<String> {
+/// The origins of the members' pages, if a request with this path and these headers needs them.
+pub(super) async fn member_origins(node: &Node, path: &str, request: &HeaderMap) -> Vec<String> {
+    if path != ROOT && !request.contains_key(header::ORIGIN) {
+        return Vec::new();
+    }
     // A busy member, for example one that installs a snapshot, still serves the page.
     let members = tokio::time::timeout(Duration::from_secs(1), status::published(node)).await;
     let members = members.ok().and_then(Result::ok).unwrap_or_default();

@@ -18,7 +18,7 @@ use super::reports::{self, REPORTS};
 use super::{Dashboard, access, compat, status};
 use crate::auth::{Ended, Record, Session, Who, user_of};
 use crate::budget::account;
-use crate::gateway::{BodyLimits, GATEWAY_MARK, read_whole};
+use crate::gateway::{BodyLimits, GATEWAY_MARK, discard, read_whole};
 use crate::migration::access::still_loading;
 use crate::node::Node;
 use crate::pages::verdict::{login_outage, unless_stuck};
@@ -34,43 +34,58 @@ pub(super) async fn answer(
     request: Request<Incoming>,
 ) -> Result<Value, Status> {
     let (parts, body) = request.into_parts();
-    let limits = BodyLimits {
-        max_bytes: dashboard.node.config().limits.max_message_bytes(),
-        timeout: dashboard.node.config().client_patience,
-    };
-    let (text, charge) = read_whole(body, limits, account(&parts.extensions)).await?;
-    let json = serde_json::from_slice(&text);
-    let json = json.map_err(|error| {
-        Status::invalid_argument(format!("quorate: request body is not valid JSON: {error}"))
-    })?;
-    match name {
-        "hello" => Ok(json!({
+    let timeout = dashboard.node.config().client_patience;
+    if name == "hello" {
+        discard(body, timeout).await;
+        return Ok(json!({
             "id": status::hex(dashboard.node.identity().member_id),
             "needsLogin": dashboard.needs_login(),
             "outage": login_outage(&dashboard.node),
-        })),
-        _ if CALLS.contains(&name) || REPORTS.contains(&name) => {
-            let needs_data = CALLS.contains(&name) && name != "caller";
-            if needs_data && dashboard.node.must_await_first_load(&parts.extensions) {
-                return Err(still_loading());
-            }
-            if quorate_dashboard::EDITS.contains(&name) {
-                access::check_edit(dashboard, &parts.extensions)?;
-            }
-            let (session, record) = admit(dashboard, parts).await?;
-            let local = Local {
-                node: Arc::clone(&dashboard.node),
-                session,
-                account: Arc::clone(charge.account()),
-            };
-            let answer = serve(dashboard, lease, local, name, &Fields(json)).await;
-            record.end(Ended::Served(
-                answer.as_ref().map_or_else(Status::code, |_| Code::Ok),
-            ));
-            answer
-        }
-        _ => Err(unknown(name)),
+        }));
     }
+
+    let account = Arc::clone(account(&parts.extensions));
+    let (session, record) = match admit_call(dashboard, name, parts).await {
+        Ok(admitted) => admitted,
+        Err(refusal) => {
+            discard(body, timeout).await;
+            return Err(refusal);
+        }
+    };
+    let answer = async {
+        let max_bytes = dashboard.node.config().limits.max_message_bytes();
+        let (text, _charge) = read_whole(body, BodyLimits { max_bytes, timeout }, &account).await?;
+        let local = Local {
+            node: Arc::clone(&dashboard.node),
+            session,
+            account,
+        };
+        serve(dashboard, lease, local, name, &Fields::parse(&text)?).await
+    }
+    .await;
+    record.end(Ended::Served(
+        answer.as_ref().map_or_else(Status::code, |_| Code::Ok),
+    ));
+    answer
+}
+
+/// Checks everything that does not depend on the body of a call.
+async fn admit_call(
+    dashboard: &Dashboard,
+    name: &str,
+    parts: Parts,
+) -> Result<(Session, Arc<Record>), Status> {
+    if !CALLS.contains(&name) && !REPORTS.contains(&name) {
+        return Err(unknown(name));
+    }
+    let needs_data = CALLS.contains(&name) && name != "caller";
+    if needs_data && dashboard.node.must_await_first_load(&parts.extensions) {
+        return Err(still_loading());
+    }
+    if quorate_dashboard::EDITS.contains(&name) {
+        access::check_edit(dashboard, &parts.extensions)?;
+    }
+    admit(dashboard, parts).await
 }
 
 /// The error for a call that does not exist.
@@ -167,6 +182,24 @@ async fn leases(service: &Lease, local: &Local, skip: i64) -> Result<Value, Stat
 pub(super) struct Fields(Value);
 
 impl Fields {
+    fn parse(text: &[u8]) -> Result<Self, Status> {
+        // A tree of small values takes many times their size. Counting punctuation gives an upper bound of that.
+        let node_bytes = |byte: &u8| match byte {
+            b',' => VALUE_BYTES,
+            b'[' => 2 * VALUE_BYTES,
+            b'{' => OBJECT_BYTES,
+            _ => 0,
+        };
+        if text.iter().map(node_bytes).sum::<usize>() > MAX_TREE_BYTES {
+            return Err(Status::invalid_argument(
+                "quorate: request body has too many values; select fewer keys",
+            ));
+        }
+        serde_json::from_slice(text).map(Self).map_err(|error| {
+            Status::invalid_argument(format!("quorate: request body is not valid JSON: {error}"))
+        })
+    }
+
     /// A field as it is.
     pub(super) fn get(&self, name: &str) -> &Value {
         &self.0[name]
@@ -201,5 +234,10 @@ const CALLS: &[&str] = &[
     "undo/write",
     "leases",
 ];
+/// The memory of a parsed JSON value, with the spare capacity of its list.
+const VALUE_BYTES: usize = 64;
+/// The memory of the first node of a map.
+const OBJECT_BYTES: usize = 640;
+const MAX_TREE_BYTES: usize = 8 << 20;
 const MAX_TIMES: usize = 1000;
 const LEASES_PER_PAGE: usize = 25;

@@ -37,6 +37,7 @@ use crate::gateway;
 use crate::node::Node;
 use crate::pages::http::error;
 use crate::pages::verdict::unless_login_outage;
+use crate::pages::web::turn_away;
 use crate::routing::request_router::RequestRouter;
 
 /// The setting of the dashboard. It also needs the JSON gateway: see [`crate::Web::gateway`].
@@ -90,8 +91,9 @@ impl Dashboard {
             let answer = self.call(router, &uri.path()[CTL_ROOT.len()..], request).await;
             return FromCtl::confirm(answer.unwrap_or_else(|status| gateway::refused(&status)));
         }
-        let headers = access::response_headers(&self.node, request.uri().path(), request.headers()).await;
-        let mut response = match self.node.config().web.turn_away(&request) {
+        let members = access::member_origins(&self.node, request.uri().path(), request.headers()).await;
+        let headers = access::response_headers(&members, request.headers());
+        let mut response = match turn_away(self.node.config(), &members, &request) {
             Some(response) => response,
             None => self.route(router, request).await,
         };

@@ -39,7 +39,7 @@ impl From<BodyError> for Status {
     /// The status for a stream whose response has already begun.
     fn from(error: BodyError) -> Status {
         match error {
-            BodyError::TooLong => Status::resource_exhausted("quorate: request body is too large"),
+            BodyError::TooLong => Status::out_of_range("quorate: request body is too large"),
             BodyError::Stalled(timeout) => Status::cancelled(stalled(timeout)),
             BodyError::Refused(status) => status,
             BodyError::Broken(error) => {
@@ -133,6 +133,11 @@ impl Pieces {
             self.deadline = Instant::now() + self.timeout;
         }
     }
+}
+
+/// Reads and discards the body of a request that is refused, so that the client sees the response.
+pub(crate) async fn discard(body: Incoming, timeout: Duration) {
+    Pieces::of(body, timeout).discard().await;
 }
 
 /// Reads a body to its end, and returns it with the charge for parsing it. Even if it is refused, the rest is read up

@@ -9,14 +9,14 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Version, header};
 use http_body::Frame;
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use quorate_etcd_json::{JsonObjects, Route, Streams};
 use tokio::sync::{Mutex, oneshot};
 use tonic::body::Body;
 use tonic::{Extensions, Status};
 
 use super::answers::{Answers, Ended};
-use super::body::{BodyError, BodyLimits, Pieces, read_whole};
+use super::body::{BodyError, BodyLimits, Pieces, discard, read_whole};
 use super::error;
 use crate::budget::{Account, Charge, Share, account};
 use crate::gateway::GATEWAY_MARK;
@@ -39,16 +39,27 @@ impl Call {
         let mut caller = Caller::of(&parts.headers, parts.extensions);
         let account = Arc::clone(account(&caller.extensions));
         let (messages, refused) = match self.route.streams {
-            Streams::Neither | Streams::Responses => match self.read_one(body, &account).await {
-                Ok((message, charge)) => {
+            Streams::Neither | Streams::Responses => {
+                let message = if let Err(refusal) = self.check_caller(&caller, &body).await {
+                    // The method is still called, so that it counts the refusal and writes the audit log.
+                    discard(body, self.limits.timeout).await;
+                    Err(refusal)
+                } else {
+                    let (message, charge) = match self.read_one(body, &account).await {
+                        Ok(read) => read,
+                        Err(error) => return self.unread(error),
+                    };
                     caller.extensions.insert(Reserved(Arc::new(charge)));
-                    (futures::stream::iter([message]).boxed(), None)
-                }
-                Err(error) => return self.unread(error),
-            },
+                    Ok(message)
+                };
+                (futures::stream::iter([message]).boxed(), None)
+            }
             Streams::Both => {
                 let (refuse, refused) = oneshot::channel();
-                (self.read_many(body, &account, refuse), Some(refused))
+                (
+                    self.read_many(body, &account, refuse).map(Ok).boxed(),
+                    Some(refused),
+                )
             }
         };
         let response = self.surface.call(caller.request(&self.route, messages)).await;
@@ -76,6 +87,27 @@ impl Call {
                 let pieces = futures::stream::iter([Ok(first)]).chain(answers.stream());
                 json_response(axum::body::Body::from_stream(pieces))
             }
+        }
+    }
+
+    /// Authenticates the sender of a body that may be large, before any memory is spent on that body.
+    fn check_caller<'a>(
+        &'a self,
+        caller: &'a Caller,
+        body: &Incoming,
+    ) -> impl Future<Output = Result<(), Status>> + use<'a> {
+        let is_small = body
+            .size_hint()
+            .upper()
+            .is_some_and(|bytes| bytes <= QUICK_BYTES as u64);
+        async move {
+            if is_small {
+                return Ok(());
+            }
+            let path = self.route.grpc_path.path();
+            self.surface
+                .check_caller(path, &caller.metadata, &caller.extensions)
+                .await
         }
     }
 
@@ -143,7 +175,7 @@ pub(super) fn refuse(
 ) -> ResponseFuture {
     Box::pin(async move {
         // The body must be read in any case, or the connection could not be used for the next request.
-        Pieces::of(request.into_body(), timeout).discard().await;
+        discard(request.into_body(), timeout).await;
         Ok(response)
     })
 }
@@ -174,8 +206,9 @@ impl Caller {
     }
 
     /// The gRPC request with these messages.
-    fn request(self, route: &Route, messages: BoxStream<'static, Bytes>) -> Request<Body> {
+    fn request(self, route: &Route, messages: BoxStream<'static, Result<Bytes, Status>>) -> Request<Body> {
         let framed = messages.map(|message| {
+            let message = message?;
             let prefix = prefix(Encoding::Plain, message.len())?;
             Ok::<_, Status>(Frame::data(Bytes::from([&prefix[..], &message].concat())))
         });

@@ -19,10 +19,11 @@ use hyper::body::Incoming;
 use quorate_etcd_json::Routes;
 use tokio::sync::Mutex;
 
-pub(crate) use body::{BodyLimits, read_whole};
+pub(crate) use body::{BodyLimits, discard, read_whole};
 use call::Call;
 pub(crate) use error::unary as refused;
 
+use crate::pages::web::has_browser_header;
 use crate::routing::request_router::{InProcess, ResponseFuture};
 
 /// The metadata key that marks calls from the gateway, as in etcd.
@@ -33,11 +34,9 @@ pub(crate) const GATEWAY_MARK: HeaderName = HeaderName::from_static("grpcgateway
 pub(crate) struct NotFromBrowser;
 
 impl NotFromBrowser {
-    /// Marks the request unless a browser has sent it. A browser presents its certificate on behalf of any page, but it
-    /// adds these headers to a POST, and a page cannot remove them.
+    /// Marks the request unless a browser has sent it. A browser presents its certificate on behalf of any page.
     pub(crate) fn mark<B>(request: &mut Request<B>) {
-        let headers = request.headers();
-        if !headers.contains_key(http::header::ORIGIN) && !headers.contains_key("sec-fetch-site") {
+        if !has_browser_header(request.headers()) {
             request.extensions_mut().insert(NotFromBrowser);
         }
     }

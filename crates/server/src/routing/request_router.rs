@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::future::BoxFuture;
-use http::{HeaderMap, Request, Response, StatusCode, Version};
+use http::{Extensions, HeaderMap, Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use quorate_etcd_api::EtcdError;
 use quorate_kv::AuthSwitch;
@@ -30,7 +30,7 @@ use crate::gateway::{self, BodyLimits, Gateway, NotFromBrowser};
 use crate::migration::access::{is_for_monitoring, still_loading};
 use crate::node::Node;
 use crate::pages::http::Pages;
-use crate::pages::web::allow_origin;
+use crate::pages::web::{allow_origin, turn_away};
 use crate::reply::charged;
 use crate::routing::call::{Call, UserSlot, status_of};
 use crate::routing::deadline;
@@ -101,7 +101,7 @@ impl RequestRouter {
         let answer: ResponseFuture = if self.dashboard.is_for(&request) {
             let router = Arc::clone(self);
             Box::pin(async move { Ok(router.dashboard.answer(&router, request).await) })
-        } else if let Some(response) = web.turn_away(&request) {
+        } else if let Some(response) = turn_away(self.node.config(), &[], &request) {
             Box::pin(std::future::ready(Ok(response)))
         } else if web.gateway && self.gateway.is_for(request.uri().path()) {
             if self.node.config().cluster_secret().is_some() {
@@ -312,6 +312,23 @@ impl InProcess {
             None => unknown_method(path).await,
         };
         response
+    }
+
+    /// Fails if [`Self::call`] would refuse this caller, whatever its request contains.
+    pub(crate) async fn check_caller(
+        &self,
+        path: &str,
+        headers: &HeaderMap,
+        extensions: &Extensions,
+    ) -> Result<(), Status> {
+        let node = &self.0.node;
+        match self.0.methods.find(path) {
+            Some(method) if node.guards(method.demand, headers, extensions) => {
+                let evidence = node.evidence(headers, extensions);
+                node.admit(method.demand, &evidence).await.map(drop)
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// The member that answers.

@@ -371,6 +371,7 @@ async fn next_request(requests: &mut Option<Streaming<Bytes>>) -> Result<WatchRe
     if let Some(open) = requests
         && let Some(request) = open.message().await?
     {
+        crate::routing::rpc::lists::check_watch(&request)?;
         return WatchRequest::decode(request).map_err(|error| Status::internal(error.to_string()));
     }
     *requests = None;

@@ -7,6 +7,7 @@
 
 mod counts;
 mod handler;
+pub(crate) mod lists;
 mod plain;
 mod table;
 

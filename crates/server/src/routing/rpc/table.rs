@@ -7,17 +7,23 @@ use quorate_etcd_api::etcdserverpb::lease_server::Lease;
 use quorate_etcd_api::etcdserverpb::maintenance_server::Maintenance;
 use quorate_etcd_api::v3electionpb::election_server::Election;
 use quorate_etcd_api::v3lockpb::lock_server::Lock;
+use tonic::Status;
 use tower::Service;
 
 use super::RequiredRight::{self, CurrentRoot, Decided, Login, Nothing, PerRequest, Root};
 use super::handler::{Handler, decode};
-use super::{Kind, ServiceName};
+use super::{Kind, ServiceName, lists};
 use crate::reply::Reply;
 
 macro_rules! unary {
     ($service:ident.$method:ident) => {
+        unary!($service.$method, |_, _| Ok(()))
+    };
+    ($service:ident.$method:ident, $check_lists:expr) => {
         Handler::Unary(|services, request| {
             Box::pin(async move {
+                let check_lists: fn(&[u8], usize) -> Result<(), Status> = $check_lists;
+                check_lists(request.get_ref(), services.node.limits.max_txn_ops)?;
                 Ok(services
                     .$service
                     .$method(decode(request)?)
@@ -63,7 +69,7 @@ pub(super) const METHODS: &[ServiceEntry] = &[
             ("RangeStream", server_stream!(kv.range_stream), Decided),
             ("Put", unary!(kv.put), Decided),
             ("DeleteRange", unary!(kv.delete_range), Decided),
-            ("Txn", unary!(kv.txn), Decided),
+            ("Txn", unary!(kv.txn, lists::check_txn), Decided),
             ("Compact", unary!(kv.compact), Root),
         ],
     ),
@@ -94,9 +100,13 @@ pub(super) const METHODS: &[ServiceEntry] = &[
         ServiceName::Cluster,
         "etcdserverpb.Cluster",
         &[
-            ("MemberAdd", unary!(cluster.member_add), CurrentRoot),
+            ("MemberAdd", unary!(cluster.member_add, check_urls), CurrentRoot),
             ("MemberRemove", unary!(cluster.member_remove), CurrentRoot),
-            ("MemberUpdate", unary!(cluster.member_update), CurrentRoot),
+            (
+                "MemberUpdate",
+                unary!(cluster.member_update, check_urls),
+                CurrentRoot,
+            ),
             ("MemberList", unary!(cluster.member_list), Login),
             ("MemberPromote", unary!(cluster.member_promote), CurrentRoot),
         ],
@@ -200,3 +210,7 @@ pub(super) const METHODS: &[ServiceEntry] = &[
         )],
     ),
 ];
+
+fn check_urls(request: &[u8], _max_txn_ops: usize) -> Result<(), Status> {
+    lists::check_flat(request)
+}
