@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_kv::{
@@ -13,6 +14,7 @@ use tokio::sync::{Notify, watch};
 use tonic::Status;
 
 use super::comparison::Comparisons;
+use super::pace::Pace;
 use crate::keyspace::query::Query;
 use crate::member_names::MemberNames;
 use crate::node::{Node, answer};
@@ -32,9 +34,39 @@ pub(crate) struct Announcements {
     /// True once this member has applied all entries from before its start. Requests in those entries are
     /// outdated and get no answer.
     is_current: AtomicBool,
-    /// The states to hash, oldest first, each with the position in the log of the request.
+    /// The states to hash for members that are starting. Clients wait for these.
+    at_start: HashQueue,
+    periodic: HashQueue,
+    /// The time before which this member requests no periodic comparison.
+    busy_until: Mutex<Option<Instant>>,
+}
+
+/// The states to hash, oldest first, each with the position in the log of the request.
+#[derive(Default)]
+struct HashQueue {
     waiting: Mutex<VecDeque<(u64, HashProgress)>>,
     requested: Notify,
+}
+
+impl HashQueue {
+    fn push(&self, asked_at: u64, hashing: HashProgress) {
+        let mut waiting = self.waiting.lock();
+        if waiting.len() == MOST {
+            waiting.pop_front();
+        }
+        waiting.push_back((asked_at, hashing));
+        self.requested.notify_one();
+    }
+
+    async fn next(&self) -> (u64, HashProgress) {
+        loop {
+            let next = self.waiting.lock().pop_front();
+            if let Some(next) = next {
+                return next;
+            }
+            self.requested.notified().await;
+        }
+    }
 }
 
 impl Announcements {
@@ -46,6 +78,11 @@ impl Announcements {
     /// True if this member has applied all entries from before its start.
     pub(crate) fn is_current(&self) -> bool {
         self.is_current.load(Ordering::Acquire)
+    }
+
+    /// False while this member computes the hash for a periodic comparison, and during the rest after it.
+    pub(super) fn is_rested(&self) -> bool {
+        self.busy_until.lock().is_none_or(|until| until <= Instant::now())
     }
 }
 
@@ -83,16 +120,12 @@ impl Announcements {
         };
         if let StateCheck::Compare(reason) = state_check {
             // Clients wait for the comparison at a start, so it must not take minutes.
-            let hashing = match reason {
-                CheckReason::Start => keyspace.begin_state_hash(),
-                CheckReason::Periodic => keyspace.begin_state_hash().reading_values(),
-            };
-            let mut waiting = self.waiting.lock();
-            if waiting.len() == MOST {
-                waiting.pop_front();
+            match reason {
+                CheckReason::Start => self.at_start.push(at, keyspace.begin_state_hash()),
+                CheckReason::Periodic => self
+                    .periodic
+                    .push(at, keyspace.begin_state_hash().reading_values()),
             }
-            waiting.push_back((at, hashing));
-            self.requested.notify_one();
         }
         self.comparisons.send_modify(|comparisons| match state_check {
             StateCheck::Compare(occasion) => comparisons.begin(at, heard.member, occasion),
@@ -115,44 +148,79 @@ impl Announcements {
 /// Finishes the hashes that comparisons have asked for. Never returns.
 pub(crate) async fn hash_states(node: Arc<Node>) {
     let announced = node.announced();
-    loop {
-        let next = announced.waiting.lock().pop_front();
-        let Some((asked_at, hashing)) = next else {
-            announced.requested.notified().await;
-            continue;
-        };
-        match finish_hash(&node, hashing).await {
-            Ok(Some((_, HashKv { hash, revision, .. }))) => {
-                let state = StateHash {
-                    asked_at,
-                    revision,
-                    hash,
-                };
-                announced
-                    .comparisons
-                    .send_modify(|comparisons| comparisons.tell(state));
-            }
-            // A snapshot has replaced the keyspace, so this member cannot say what its state was there.
-            Ok(None) => {}
-            Err(status) => tracing::warn!(
-                error = status.message(),
-                "failed to hash local data for the corruption check"
-            ),
+    let at_start = async {
+        loop {
+            let (asked_at, hashing) = announced.at_start.next().await;
+            tell(&node, asked_at, finish_hash(&node, hashing).await);
         }
+    };
+    let periodic = async {
+        loop {
+            let (asked_at, hashing) = announced.periodic.next().await;
+            let mut pace = Pace::default();
+            let pause_after = |step| {
+                let pause = pace.pause_after(step);
+                *announced.busy_until.lock() = Some(Instant::now() + pause + pace.rest());
+                pause
+            };
+            tell(
+                &node,
+                asked_at,
+                finish_hash_with_pauses(&node, hashing, pause_after).await,
+            );
+        }
+    };
+    tokio::select! {
+        () = at_start => {}
+        () = periodic => {}
+    }
+}
+
+fn tell(node: &Node, asked_at: u64, outcome: Result<Option<(Revision, HashKv)>, Status>) {
+    match outcome {
+        Ok(Some((_, HashKv { hash, revision, .. }))) => {
+            let state = StateHash {
+                asked_at,
+                revision,
+                hash,
+            };
+            let comparisons = &node.announced().comparisons;
+            comparisons.send_modify(|comparisons| comparisons.tell(state));
+        }
+        // A snapshot has replaced the keyspace, so this member cannot say what its state was there.
+        Ok(None) => {}
+        Err(status) => tracing::warn!(
+            error = status.message(),
+            "failed to hash local data for the corruption check"
+        ),
     }
 }
 
 /// Returns the finished hash and the revision at that time; `None` if a snapshot has replaced the keyspace.
 pub(crate) async fn finish_hash(
     node: &Node,
+    hashing: HashProgress,
+) -> Result<Option<(Revision, HashKv)>, Status> {
+    finish_hash_with_pauses(node, hashing, |_| Duration::ZERO).await
+}
+
+/// `pause_after` gets the duration of a step, and returns the time to wait before the next one.
+async fn finish_hash_with_pauses(
+    node: &Node,
     mut hashing: HashProgress,
+    mut pause_after: impl FnMut(Duration) -> Duration,
 ) -> Result<Option<(Revision, HashKv)>, Status> {
     loop {
+        let started = Instant::now();
         let (revision, rest, step) = answer!(node.read_local(Query::HashSome(hashing)).await?, HashSome);
         match step.map_err(translate::refused)? {
             HashStep::Left => hashing = rest,
             HashStep::Done(hash) => return Ok(Some((revision, hash))),
             HashStep::Replaced => return Ok(None),
+        }
+        let pause = pause_after(started.elapsed());
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
         }
     }
 }

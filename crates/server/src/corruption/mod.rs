@@ -13,6 +13,7 @@
 
 mod comparison;
 mod hasher;
+mod pace;
 
 pub(crate) use hasher::{Announcements, HASHED_AT_ONCE, ReceivedAnnouncement, finish_hash, hash_states};
 
@@ -44,7 +45,8 @@ pub(crate) async fn ask(node: Arc<Node>, own: Member, every: Duration) {
     let mut known = Vec::new();
     loop {
         tokio::time::sleep(every.max(SHORTEST)).await;
-        if !node.is_leader() {
+        let has_peers = appliers(&node.raft().configuration).count() > 1;
+        if !node.is_leader() || !has_peers || !node.announced().is_rested() {
             continue;
         }
         let silent = node.members_without(Feature::StateHash);
@@ -221,7 +223,14 @@ impl ComparisonHandler {
                 Agreement::Differ(wrong) => wrong,
                 Agreement::Undecided { is_complete } => {
                     let since = self.undecided.entry(comparison.asked_at);
-                    let is_due = is_complete || since.or_insert_with(Instant::now).elapsed() > TIMEOUT;
+                    // Pacing multiplies the differences between the members' speeds.
+                    let is_paced = comparison.occasion == CheckReason::Periodic;
+                    let patience = if is_paced {
+                        TIMEOUT + pace::MAX_DELAY
+                    } else {
+                        TIMEOUT
+                    };
+                    let is_due = is_complete || since.or_insert_with(Instant::now).elapsed() > patience;
                     if !is_due {
                         is_settled = false;
                         continue;
@@ -283,8 +292,8 @@ impl ComparisonHandler {
             return tracing::error!(
                 revision,
                 "corruption check failed: data differs between members, and no majority has identical \
-                 data; back up each member with `quorate snapshot save`, then restore the cluster from the \
-                 backup that has the correct data"
+                 data; back up each member with `quorate snapshot save NAME.db --allow-stale --endpoints URL`, \
+                 then restore the cluster from the backup that has the correct data"
             );
         }
         let name = self.node.name_of(NodeId(member.0));
@@ -318,8 +327,9 @@ fn corrupt(member: MemberId) -> Alarm {
 /// The instructions to replace a member whose data are wrong.
 fn remedy(name: &str) -> String {
     format!(
-        "replace the corrupt member's data by running `quorate recover --replace {name}`, which also clears \
-         any alarm for the member"
+        "replace the corrupt member's data by running `quorate recover --replace {}`, which also clears \
+         any alarm for the member",
+        quorate::shell_word(name)
     )
 }
 
