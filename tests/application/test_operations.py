@@ -117,8 +117,10 @@ def test_snapshot_of_a_stopped_member_is_restored(service):
     service.add(a, 500)
     a.send(signal.SIGTERM)
     assert a.wait_for_exit() == 0
-    assert "may lack the cluster's latest writes" in service.operate(a, "snapshot", "save", "saved")
-    assert "may have older data" in service.operate(a, "snapshot", "save", "saved", code=1)
+    assert "pass --allow-stale" in service.operate(a, "snapshot", "save", "saved", code=1)
+    save = ["snapshot", "save", "saved", "--allow-stale"]
+    assert "may lack the cluster's latest writes" in service.operate(a, *save)
+    assert "may have older data" in service.operate(a, *save, code=1)
     assert "must be running" in service.operate(a, "rewind-time", code=1)
 
     service.start(a)

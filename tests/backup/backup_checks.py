@@ -48,7 +48,8 @@ def assert_restore_fails(cluster: BackedCluster, flags: list[str], *words: str) 
     folder = cluster.folder / "refused"
     folder.mkdir(parents=True, exist_ok=True)
     (folder / "old.db").write_text("an earlier file")
-    for target in (["--file", str(folder / "old.db")], ["--data-dir", str(folder / "data")]):
+    assert_command_fails(cluster, cluster.command("restore", *flags, "--file", str(folder / "old.db")))
+    for target in (["--file", str(folder / "new.db")], ["--data-dir", str(folder / "data")]):
         assert_command_fails(cluster, cluster.command("restore", *flags, *target), *words)
     left = {path.name: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
     assert left == {"old.db": b"an earlier file"}, f"a refused restore has left or changed files: {list(left)}"
@@ -118,6 +119,7 @@ def assert_members_wait(cluster: BackedCluster, reason: str) -> None:
 
 
 def restored_revision(cluster: BackedCluster, *flags: str) -> int:
+    (cluster.folder / "state.db").unlink(missing_ok=True)
     file = ["--file", str(cluster.folder / "state.db"), "--output", "json"]
     return int(json.loads(cluster.backup("restore", *flags, *file))["revision"])
 

@@ -98,7 +98,7 @@ def measure_restore(scenario: Scenario, options: argparse.Namespace) -> None:
     print(f"{keys} values of {options.value_bytes} bytes\n{cluster.backup('list')}", end="", flush=True)
 
     began = time.monotonic()
-    cluster.backup("restore", *node.restore_flags())
+    cluster.backup("restore", "--bump-revision=0", *node.restore_flags())
     restored = time.monotonic()
     cluster.launch(node, [])
     current_revision(cluster, node)

@@ -9,6 +9,7 @@ from backup_checks import require_program
 from history import State, current_revision, digest, read_keys, read_state
 
 QUICK_START = ["--heartbeat-interval", "10", "--election-timeout", "100"]
+KEEP_REVISION = ["--bump-revision", "0"]
 
 
 class Target(Enum):
@@ -33,7 +34,7 @@ class Restorer:
         shutil.rmtree(node.data, ignore_errors=True)
         self.file.unlink(missing_ok=True)
         member = [*node.restore_flags(), "--initial-cluster", f"{node.name}={node.peer_url}"]
-        destination = member if target is Target.DIRECTORY else ["--file", str(self.file)]
+        destination = [*member, *KEEP_REVISION] if target is Target.DIRECTORY else ["--file", str(self.file)]
         revision: int = json.loads(cluster.backup("restore", "--output", "json", *moment, *destination))["revision"]
         if target is Target.ETCD:
             succeed(
@@ -44,7 +45,7 @@ class Restorer:
             node.spawn([require_program("etcd"), *member, *urls, *QUICK_START], {})
         else:
             if target is Target.FILE:
-                succeed([str(cluster.binary), "snapshot", "restore", str(self.file), *member], {})
+                succeed([str(cluster.binary), "snapshot", "restore", str(self.file), *member, *KEEP_REVISION], {})
             cluster.launch(node, QUICK_START)
         cluster.wait("the restored server", node.status, every=0.02)
         found = current_revision(cluster, node)

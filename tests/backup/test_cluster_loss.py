@@ -89,7 +89,7 @@ def test_waiting_member_adopts_manual_restore(scenario: Scenario) -> None:
     cluster.wait("the member to wait", lambda: "--backup-auto-restore" in node.probe("/readyz")[1])
     (node.data / "unfinished-restore").mkdir()
     cluster.wait("it to see the restore", lambda: "is waiting for a restore" in node.probe("/readyz")[1])
-    cluster.backup("restore", *node.restore_flags())
+    cluster.backup("restore", "--bump-revision=0", *node.restore_flags())
     cluster.settle()
     assert current_revision(cluster, node) == revision
 

@@ -87,7 +87,7 @@ def test_key_is_independent_of_file_encoding(scenario: Scenario) -> None:
         use_key_file(scenario, cluster, name, content)
         cluster.backup("verify")
     assert_command_fails(
-        cluster, cluster.command("restore", "--file", str(cluster.key)), "would overwrite the backup key file"
+        cluster, cluster.command("restore", "--file", str(cluster.key)), "not an intact snapshot file"
     )
     for public in (TITLE, FRAME):
         use_key_file(scenario, cluster, "public", public)

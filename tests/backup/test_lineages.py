@@ -191,7 +191,7 @@ def test_diverged_clusters_keep_separate_lineages(scenario: Scenario) -> None:
     assert_restore_fails(old, [], "more than one backup lineage", "lineage 2", "lineage 3", "--lineage")
     assert_command_fails(old, old.command("verify"), "multiple clusters are writing")
     for lineage, last in ((3, revision + 1), (2, revision + 2)):
-        flags = ["--lineage", str(lineage), "--file", str(scenario.workdir / "state.db"), "--output", "json"]
+        flags = ["--lineage", str(lineage), "--file", str(scenario.workdir / f"{lineage}.db"), "--output", "json"]
         assert json.loads(old.backup("restore", *flags))["revision"] == last
 
     new.kill_all()

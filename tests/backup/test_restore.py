@@ -130,6 +130,12 @@ def test_undo_restores_compacted_prefix_from_backup(scenario: Scenario) -> None:
     found = succeed([quorate, "ctl", *endpoints, "get", "", "--prefix"], {}).split()
     assert found == ["app/changed", "early", "app/deleted", "early", "app/same", "early", "other", "late"]
 
+    other = scenario.new_cluster()
+    (stranger,) = other.bootstrap("z")
+    foreign_undo = [stranger.client_url if word == node.client_url else word for word in undo]
+    assert_command_fails(cluster, [*foreign_undo, "--to", str(revision), "--yes"], "another cluster")
+    succeed([*foreign_undo, "--to", str(revision), "--yes", "--other-cluster"], cluster.store.environment)
+
     last = cluster.wait_for_backup()
     sources = [[quorate, "snapshot", "save", "-", *endpoints], cluster.command("restore", "--file", "-")]
     for number, source in enumerate(sources):
@@ -138,6 +144,7 @@ def test_undo_restores_compacted_prefix_from_backup(scenario: Scenario) -> None:
             "snapshot",
             "restore",
             "-",
+            "--bump-revision=0",
             "--output",
             "json",
             "--data-dir",

@@ -150,7 +150,7 @@ from_etcd_to_quorate() {
     open_cluster "$quorate"
     for n in 1 2 3; do
         check_like "quorate snapshot restore of etcd's file" "member \"n$n\" of new cluster" \
-            "$("$quorate" snapshot restore "$scratch/e.db" --name "n$n" --data-dir "$scratch/n$n" \
+            "$("$quorate" snapshot restore "$scratch/e.db" --bump-revision 0 --name "n$n" --data-dir "$scratch/n$n" \
                 --initial-cluster "n1=$(peer_url 1),n2=$(peer_url 2),n3=$(peer_url 3)" \
                 --initial-advertise-peer-urls "$(peer_url "$n")" 2>&1)"
         nodes start "$n" --data-dir "$scratch/n$n" >/dev/null

@@ -32,7 +32,7 @@ class Site(Cluster):
         for number, (name, host) in enumerate(self.hosts.items(), start=1):
             node = self.add(name)
             node.host = f"[{host.address}]" if ipv6 else host.address
-            node.flags = ["--backup-url", self.backup.as_uri(), "--backup-retention", "10m", "--memory-limit", "1GiB"]
+            node.flags = ["--backup-url", self.backup.as_uri(), "--backup-retention", "600s", "--memory-limit", "1GiB"]
             self.programs[name] = itertools.islice(itertools.cycle(programs), number - 1, None)
         self.write_file(self.nodes)
 

@@ -176,6 +176,7 @@ def compare_hashes(site: Site, quorate: Path) -> str:
     hashes = [hash_of(node) for node in site.listed]
     url, restored = first.peer_url, first.folder / "restored"
     restore = [str(quorate), "backup", "restore", site.backup.as_uri(), "--revision", revision, "--name", first.name]
+    restore += ["--bump-revision=0"]
     restore += [f"--data-dir={restored}", f"--initial-advertise-peer-urls={url}", f"--initial-cluster={first.name}={url}"]
     site.wait("the restore", lambda: subprocess.call(restore, stdout=subprocess.DEVNULL) == 0, every=5)
     for node in site.listed:

@@ -111,7 +111,7 @@ def check_managed(cluster: StoredCluster) -> None:
     cluster.serve("a", f"{start} --data-dir managed/m --members-file managed/members")
     check("the keys of the managed member", expected, {revision: digest(revision) for revision in expected})
     cluster.node("a").stop()
-    cluster.run(f"quorate backup verify {source}")
+    cluster.run(f"quorate backup verify {source} --max-age 36500d")
     for revision, keys in expected.items():
         cluster.run(f"quorate backup restore {source} --revision {revision} --name m --data-dir r{revision} {member}")
         cluster.serve("a", f"{start} --data-dir r{revision} {member}")

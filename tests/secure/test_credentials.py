@@ -106,3 +106,13 @@ def test_revoke_prefers_the_cluster_file_and_refuses_foreign_credentials(secure:
     assert "different clusters" in secure.refusal("credentials", "revoke", "root", "--credentials", foreign / "admin")
     secure.retry("credentials", "revoke", "root")
     assert "no certificates" in secure.retry("credentials", "revoke", "root", "--credentials", "admin").text
+
+
+@pytest.mark.quick
+def test_read_only_credentials_are_refused_for_a_user_who_can_write(secure: SecureCluster) -> None:
+    secure.bootstrap("a")
+    secure.issue("cache", "--prefix", "/app/cache/")
+    for user in ("cache", "root"):
+        refusal = secure.refusal("credentials", "issue", user, "--prefix", "/app/", "--read-only", "--output-dir", "reader")
+        assert "would not be read-only" in refusal
+    secure.issue("cache", "--prefix", "/other/", "--read-only")

@@ -90,11 +90,38 @@ def test_manual_restore_keeps_the_certificates_at_the_end_of_the_backup(secure: 
     restore = ["backup", "restore", secure.backup_directory, "--key-file", secure.file, "--revision", str(leak.revision)]
     if through_file:
         secure.run(*restore, "--file", "restored.db")
-        assert '["app", "root"]' in secure.run("snapshot", "restore", "restored.db", *a.restore_flags()).text
+        secure.run("snapshot", "restore", "restored.db", "--restore-credentials", *a.restore_flags())
     else:
         secure.run(*restore, *a.restore_flags())
     secure.start(a)
     leak.assert_old_data_with_current_access()
+
+
+@pytest.mark.quick
+def test_snapshot_restore_keeps_the_revocations_in_the_backup(secure: SecureCluster) -> None:
+    leak = Leak(secure, "abc")
+    leak.replace_certificate()
+    members = ",".join(f"{node.name}={node.peer_url}" for node in leak.nodes)
+    for node in leak.nodes:
+        node.destroy()
+    for node in leak.nodes:
+        secure.run("snapshot", "restore", "old.db", *node.restore_flags(), "--initial-cluster", members)
+    for node in leak.nodes:
+        secure.start(node)
+    leak.assert_old_data_with_current_access()
+
+
+@pytest.mark.quick
+def test_snapshot_restore_without_a_backup_revives_no_certificate(secure: SecureCluster) -> None:
+    leak = Leak(secure, backup=False)
+    (a,) = leak.nodes
+    leak.replace_certificate()
+    a.destroy()
+    restore = ["snapshot", "restore", "old.db", *a.restore_flags()]
+    assert "may have been revoked" in secure.refusal(*restore)
+    secure.run(*restore, "--restore-credentials")
+    secure.start(a)
+    secure.call(client_of(a, leak.leaked), "kv/put", put_request("app/key"))
 
 
 def test_administrator_keeps_access_across_a_rotation(secure: SecureCluster) -> None:

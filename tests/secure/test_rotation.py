@@ -170,6 +170,7 @@ def test_backups_of_all_generations_restore_with_the_latest_file(secure: SecureC
 
     restore = ["backup", "restore", secure.backup_directory, "--file", "restored.db", "--revision"]
     for revision in revisions:
+        (secure.home / "restored.db").unlink(missing_ok=True)
         secure.run(*restore, str(revision), "--key-file", secure.file)
         assert secure.run("snapshot", "status", "restored.db", "-w", "json").json["revision"] == revision
         snapshot = (secure.home / "restored.db").read_bytes()
@@ -178,5 +179,6 @@ def test_backups_of_all_generations_restore_with_the_latest_file(secure: SecureC
 
     # In the working directory, the latest file would supply the key.
     secure.file.rename(secure.home / "latest.conf")
+    (secure.home / "restored.db").unlink()
     for key in ([], ["--key-file", old], ["--key-file", foreign / "cluster.conf"]):
         assert "encrypted" in secure.refusal(*restore, str(revisions[-1]), *key)

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_kv::{
-    AlarmKind, AuthRevision, AuthSwitch, BackupHead, Import, ImportError, Imported, LeaseId, RevisionBump,
-    Storage, Version,
+    AccessList, AlarmKind, AuthRevision, AuthSwitch, BackupHead, Import, ImportError, Imported, LeaseId,
+    RevisionBump, Storage, Version,
 };
 
 use crate::file::{Backup, BackupError, HashCheck};
@@ -56,6 +56,20 @@ impl Backup {
             .finish(RevisionBump::default())
             .map_err(|what| self.contradiction(what))?;
         Ok(imported.keyspace.begin_backup().head().clone())
+    }
+
+    /// Reads the users and roles.
+    ///
+    /// # Errors
+    /// If an entry is malformed.
+    #[doc(hidden)]
+    pub fn access(&self) -> Result<AccessList, BackupError> {
+        let mut import = Import::default();
+        add_auth(self, &mut import)?;
+        let imported = import
+            .finish(RevisionBump::default())
+            .map_err(|what| self.contradiction(what))?;
+        Ok(imported.keyspace.auth().into())
     }
 
     /// Reads the key versions one at a time, in order of revision.

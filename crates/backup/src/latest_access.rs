@@ -3,11 +3,23 @@
 use quorate::archive::{Archive, ArchiveError, Goal, Moment, Scratch, Watch};
 use quorate_kv::AccessList;
 
-use crate::Archived;
+use crate::{Archived, Position};
+
+/// The newest users and roles in a backup.
+pub struct LatestAccess {
+    /// The users and roles.
+    pub list: AccessList,
+    /// The position of the state that has them.
+    pub position: Option<Position>,
+    /// The highest revision that the backup has ever held.
+    pub highest_revision: u64,
+    /// The break in the lineage that hides any later changes.
+    pub corruption: Option<ArchiveError>,
+}
 
 impl Archived {
     /// Replays a lineage, or else the newest one, and returns its users and roles. If the lineage is broken, they are
-    /// those before the break, which is returned too.
+    /// those before the break.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -17,24 +29,30 @@ impl Archived {
         lineage: Option<u64>,
         scratch: &Scratch,
         watch: &mut Watch<'_>,
-    ) -> Result<(AccessList, Option<ArchiveError>), ArchiveError> {
+    ) -> Result<LatestAccess, ArchiveError> {
         // The caller may be using `scratch` for the values of another state.
         let scratch = Scratch::at(scratch.path().join("latest"))
             .map_err(|error| ArchiveError::Local(error.to_string()))?;
         let mut goal = Goal::default();
         goal.lineage = lineage;
         let error = match Self::read(archive, goal, &scratch, watch) {
-            Ok(latest) => return Ok((latest.state.access(), None)),
+            Ok(latest) => return Ok(latest.into_access(None)),
             Err(error) => error,
         };
         let ArchiveError::Broken { reached, .. } = &error else {
             return Err(error);
         };
         goal.moment = Moment::Revision(reached.revision);
-        Ok((
-            Self::read(archive, goal, &scratch, watch)?.state.access(),
-            Some(error),
-        ))
+        Ok(Self::read(archive, goal, &scratch, watch)?.into_access(Some(error)))
+    }
+
+    fn into_access(self, corruption: Option<ArchiveError>) -> LatestAccess {
+        LatestAccess {
+            list: self.state.access(),
+            position: self.state.position,
+            highest_revision: self.highest_revision,
+            corruption,
+        }
     }
 
     /// Gives this state, which was read for `goal`, the newest users and roles in the backup.
@@ -58,7 +76,7 @@ impl Archived {
             latest = Self::latest_access(archive, goal.lineage, scratch, watch);
         }
         let may_be_other_lineage = goal.lineage.is_some() || self.later_lineages > 0;
-        let error = match latest {
+        let error = match latest.map(|latest| (latest.list, latest.corruption)) {
             Ok((latest, None)) if may_be_other_lineage && latest != self.state.access() => {
                 self.state.set_access(latest);
                 return Some(

@@ -26,6 +26,8 @@ mod replaying;
 
 pub use archived::{Archived, Origin};
 pub use file::{Backup, BackupError, HashCheck, Status};
+#[doc(hidden)]
+pub use latest_access::LatestAccess;
 pub use offline::{Losses, OfflineState, OfflineStateError, members};
 pub use position::Position;
 pub use quorate::backup::Entries;

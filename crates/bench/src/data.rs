@@ -88,8 +88,8 @@ impl Keys {
         }
         format!(
             "{note}\nTo delete all keys that have the same prefix as the benchmark keys, run the following \
-             command with your connection flags: quorate ctl del --prefix '{}'",
-            shared.replace('\'', r"'\''")
+             command with your connection flags: quorate ctl del --prefix {}",
+            quorate_ctl::output::shell_word(shared)
         )
     }
 

@@ -17,7 +17,6 @@ pub struct Options {
 pub(crate) enum Command {
     /// Benchmark put requests
     #[command(after_help = "Example:\n  quorate bench put --clients 100 --conns 10 --total 100000")]
-    #[command(mut_arg("prefix", |arg| arg.default_value("")))]
     Put {
         #[command(flatten)]
         writes: Writes,
@@ -28,7 +27,6 @@ pub(crate) enum Command {
     /// Benchmark single-key reads. First write the keys with `quorate bench put`, using the same --key-size and
     /// --key-space
     #[command(after_help = "Example:\n  quorate bench range --clients 100 --total 100000 --serializable")]
-    #[command(mut_arg("prefix", |arg| arg.default_value("")))]
     Range {
         #[command(flatten)]
         common: Common,
@@ -42,7 +40,6 @@ pub(crate) enum Command {
     },
     /// Benchmark a mix of reads and writes on random keys, and verify that no read returns stale data
     #[command(after_help = "Example:\n  quorate bench mixed --clients 1000 --conns 30 --duration 10s")]
-    #[command(mut_arg("prefix", |arg| arg.default_value("")))]
     Mixed {
         #[command(flatten)]
         writes: Writes,
@@ -81,7 +78,6 @@ pub(crate) enum Command {
     /// Populate the benchmark key space, writing up to 100 keys per transaction
     #[command(after_help = "Example:\n  quorate bench fill --key-space 1000000 --clients 16")]
     #[command(mut_arg("total", |arg| arg.help("Total number of transactions [default: enough for all keys]")))]
-    #[command(mut_arg("prefix", |arg| arg.default_value("")))]
     Fill {
         #[command(flatten)]
         writes: Writes,
@@ -94,7 +90,6 @@ pub(crate) enum Command {
     /// `quorate bench fill`, using the same --key-size and --key-space
     #[command(after_help = "Example:\n  quorate bench list --key-space 1000000 --page 500 --total 3")]
     #[command(mut_arg("total", |arg| arg.help("Total number of list requests [default: 1, or no limit with --duration]")))]
-    #[command(mut_arg("prefix", |arg| arg.default_value("")))]
     List {
         #[command(flatten)]
         common: Common,

@@ -77,6 +77,10 @@ impl FromStr for Location {
                  variables",
             );
         }
+        // An environment file keeps these as part of the value, which would select another, empty location.
+        if rest.contains(" #") || rest.ends_with(char::is_whitespace) || rest.contains(char::is_control) {
+            return Err("the backup URL must not be followed by a comment or a space");
+        }
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
         if bucket.is_empty() || !bucket.bytes().all(is_name_byte) {
@@ -322,6 +326,8 @@ mod tests {
             "s3://b?sig=1",
             "s3://host:9000/b",
             "s3://b/../c",
+            "s3://b/c # nightly",
+            "s3://b/c ",
             "https://h/b",
             "file://b",
             "ftp://b",

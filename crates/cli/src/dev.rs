@@ -11,7 +11,7 @@ use clap::Args;
 use comfy_table::{Table, presets};
 use futures::future::select_all;
 use quorate_ctl::output;
-use quorate_server::{DashboardMode, InitialCluster, Server, ServerConfig, StartError, Url, Web};
+use quorate_server::{DashboardMode, InitialCluster, Server, ServerConfig, StartError, Url};
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
@@ -30,12 +30,7 @@ peer port is its client port plus 1. If the client address is 0.0.0.0, the peer
 ports are bound to the loopback interface only.
 
 Data is kept in --data-dir until you delete it. To restart the cluster, use the
-same --listen-client and --nodes values as for the first start.
-
-When the cluster listens on a loopback address, the Host header of HTTP
-requests must be localhost or a loopback address. This prevents websites from
-reaching the cluster through DNS rebinding. To use another host name, listen on
-0.0.0.0.";
+same --listen-client and --nodes values as for the first start.";
 
 /// The arguments of `quorate dev`.
 #[derive(Args)]
@@ -88,7 +83,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let outcome = tokio::select! {
         outcome = running => outcome,
         () = stop => {
-            output::print_with_timeout(|| drop(output::print_if_read("\nStopping the cluster.\n")));
+            output::print_with_timeout(|| drop(output::print("\nStopping the cluster.\n")));
             Ok(())
         }
     };
@@ -198,25 +193,11 @@ fn configs(options: &Options) -> anyhow::Result<Vec<ServerConfig>> {
         initial_advertise_peer_urls: vec![Url::from_addr(*peer)],
         initial_cluster: initial_cluster.clone(),
         initial_cluster_token: "quorate-dev".to_string(),
-        web: web(*client),
         ..ServerConfig::new(member(index), options.data_dir.join(member(index)))
     };
     let configs: Vec<ServerConfig> = addresses.iter().enumerate().map(config).collect();
     configs.iter().try_for_each(check_owner)?;
     Ok(configs)
-}
-
-/// Access by HTTP. A listener on loopback is meant for this machine's user, but any page in that user's browser can reach
-/// it, under a name of its own that it points there. So it accepts only names of loopback.
-fn web(listener: SocketAddr) -> Web {
-    let names = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-    match listener.ip().is_loopback() {
-        true => Web {
-            hosts: names.into_iter().chain([listener.ip().to_string()]).collect(),
-            ..Web::default()
-        },
-        false => Web::default(),
-    }
 }
 
 /// Fails if a node's directory belongs to a cluster with other addresses, and so another id.
@@ -307,7 +288,7 @@ fn pair(first: SocketAddr, offset: u16) -> Option<(SocketAddr, SocketAddr)> {
 /// Prints the addresses of the nodes, and commands to try.
 fn print_instructions(configs: &[ServerConfig], options: &Options) -> anyhow::Result<()> {
     let data_dir = std::path::absolute(&options.data_dir).unwrap_or_else(|_| options.data_dir.clone());
-    output::print_if_read(&format!(
+    output::print(&format!(
         "\nQuorate {version} development cluster is ready ({nodes}).\n\n{members}\n\n\
          Data directory: {data}\n\n\
          Dashboard: http://{one}/dashboard/{edits}\n\n\

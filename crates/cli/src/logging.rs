@@ -22,6 +22,7 @@ use std::env;
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::panic::PanicHookInfo;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -221,7 +222,11 @@ fn cannot_open(path: &Path) -> String {
 /// Opens a log file. One that root creates goes to the owner of its directory, who must open it at the next start.
 fn open_for_append(path: &Path) -> io::Result<File> {
     let is_new = !path.exists();
-    let file = OpenOptions::new().append(true).create(true).open(path)?;
+    let file = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o640)
+        .open(path)?;
     if is_new {
         quorate_wal::inherit_owner(path);
     }

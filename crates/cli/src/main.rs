@@ -42,7 +42,6 @@ mod utl;
 
 use crate::args::Command;
 use anyhow::Context;
-use quorate_ctl::output::StdoutClosed;
 use quorate_ctl::{completion, output, usage_error};
 use quorate_operations::privileges;
 use quorate_operations::terminal::describe;
@@ -93,7 +92,6 @@ fn main() -> ExitCode {
     logging::finish();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) if error.is::<StdoutClosed>() => ExitCode::SUCCESS,
         Err(error) => {
             let complaint = usage_error::one_line(&describe(&error));
             output::print_with_timeout(move || output::print_error(&complaint));

@@ -1,6 +1,7 @@
 //! This program, as the commands of `quorate ctl` see it: they know etcd's API only, and nothing of a snapshot's contents.
 
 use crate::{args, called, snapshot};
+use quorate::backup::Freshness;
 use quorate_ctl::{Program, StatusOutput};
 use quorate_etcd_api::etcdserverpb::SnapshotResponse;
 use quorate_etcd_api::mvccpb::KeyValue;
@@ -27,7 +28,9 @@ impl Program for Quorate {
     }
 
     async fn save(stream: Streaming<SnapshotResponse>, to: &Path, member: &str) -> anyhow::Result<bool> {
-        Ok(snapshot::download(stream, to, member).await?.is_some())
+        Ok(snapshot::download(stream, to, member, Freshness::Current)
+            .await?
+            .is_some())
     }
 
     async fn password_hashes(stream: Streaming<SnapshotResponse>) -> anyhow::Result<Vec<(String, String)>> {

@@ -62,6 +62,16 @@ impl Admin {
         Ok(found.map(|user| user.roles))
     }
 
+    /// Returns the permissions of a role. A role that does not exist has none.
+    pub async fn permissions_of(&self, role: &str) -> anyhow::Result<Vec<Permission>> {
+        let request = pb::AuthRoleGetRequest {
+            role: role.to_owned(),
+        };
+        let get = async |service| auth(service).role_get(request.clone()).await;
+        let found = self.ask_ignoring(EtcdError::RoleNotFound, get).await?;
+        Ok(found.map(|role| role.perm).unwrap_or_default())
+    }
+
     /// Creates a user without a password. An existing user is left unchanged.
     pub async fn add_user(&self, user: &str) -> anyhow::Result<()> {
         let request = pb::AuthUserAddRequest {

@@ -31,7 +31,7 @@ pub fn run(options: &Options, program: clap::Command) -> anyhow::Result<()> {
         "quorate",
         &mut script,
     );
-    output::print_bytes(&script)
+    output::print(&script)
 }
 
 /// The generators also list hidden commands, and clap cannot remove one, so their parents are defined again.

@@ -39,6 +39,7 @@ pub mod list;
 pub mod login;
 mod print;
 mod reports;
+pub mod snapshot_request;
 mod terminal;
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -47,7 +48,7 @@ mod web;
 mod words;
 
 pub use cluster_flags::ClusterFlags;
-pub use commands::{BackupQuery, Options, StatusOutput, UndoTarget};
+pub use commands::{BackupQuery, Options, StatusOutput, UndoTarget, member_name};
 pub use flags::{conflict, variable};
 pub use help::long_help;
 pub use quorate_operations::cluster_file;

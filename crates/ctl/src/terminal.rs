@@ -4,7 +4,7 @@ use super::failure::Failure;
 use crate::output;
 use anyhow::Context;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
-use std::io::{self, BufRead, IsTerminal};
+use std::io::{self, BufRead, IsTerminal, Write};
 
 /// Asks for a secret, which is not shown while it is typed.
 ///
@@ -16,28 +16,30 @@ use std::io::{self, BufRead, IsTerminal};
 pub(super) fn secret(question: &str) -> Result<String, Failure> {
     // An answer that arrived before this call would be echoed and then discarded.
     let silenced = EchoOff::begin();
-    output::print(question)?;
+    // Standard output may be a file, such as a snapshot.
+    let mut stderr = io::stderr();
+    write!(stderr, "{question}").context("cannot prompt for the password")?;
     let answer = line()?;
     if silenced.is_some() {
-        output::print("\n")?;
+        output::print_to_stderr("");
     }
     Ok(answer)
 }
 
 /// Reads a new password: asks for it twice if `interactive`, else takes a line of standard input.
 pub(super) fn new_password(name: &str, interactive: bool) -> Result<String, Failure> {
-    if !interactive {
-        return line();
-    }
-    let first = secret(&format!("Password of {name}: "))?;
-    if first.is_empty() {
+    let password = if interactive {
+        secret(&format!("Password of {name}: "))?
+    } else {
+        line()?
+    };
+    if password.is_empty() {
         return Err(Failure::arguments("empty password"));
     }
-    let second = secret(&format!("Type password of {name} again for confirmation: "))?;
-    if first != second {
+    if interactive && password != secret(&format!("Type password of {name} again for confirmation: "))? {
         return Err(Failure::arguments("given passwords are different."));
     }
-    Ok(first)
+    Ok(password)
 }
 
 /// One line of standard input, without its end and without a byte order mark.

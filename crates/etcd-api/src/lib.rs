@@ -25,6 +25,14 @@ pub const DESCRIPTOR_SET: &[u8] = include_bytes!("generated/descriptor.bin");
 #[doc(hidden)]
 pub const OWN_MEMBER_URLS: &str = "quorate-member-urls";
 
+/// The request metadata with which `Snapshot` returns a member's own state without asking a quorum.
+#[doc(hidden)]
+pub const ALLOW_STALE: &str = "quorate-allow-stale";
+
+/// The response metadata of a snapshot that includes every write that was acknowledged before the request.
+#[doc(hidden)]
+pub const LINEARIZABLE: &str = "quorate-linearizable";
+
 /// Returns a request that has the metadata [`OWN_MEMBER_URLS`].
 #[doc(hidden)]
 pub fn own_member_urls<T>(message: T) -> tonic::Request<T> {

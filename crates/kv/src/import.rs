@@ -83,6 +83,12 @@ impl Default for Import {
 }
 
 impl Import {
+    /// The newest revision that has been added.
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
     /// Adds a version. Versions may come in any order.
     ///
     /// # Errors

@@ -108,6 +108,8 @@ pub mod unanimity;
 
 mod compat;
 mod pending_requests;
+#[doc(hidden)]
+pub mod shell;
 mod source;
 
 #[doc(inline)]

@@ -50,7 +50,10 @@ impl Host {
                 "stop all members, create a backup from {directory} with `Setup::backup`, then restore \
                  every member from that backup with `Config::restore`"
             ),
-            Self::Server => format!("run `quorate recover --data-dir {directory}`"),
+            Self::Server => format!(
+                "run `quorate recover --data-dir {}`",
+                crate::shell_word(directory)
+            ),
         }
     }
 

@@ -97,6 +97,8 @@ pub mod backup;
 pub mod blocking;
 pub mod client;
 #[doc(hidden)]
+pub use quorate_node::shell::shell_word;
+#[doc(hidden)]
 pub mod clock;
 pub mod config;
 pub mod error;

@@ -14,7 +14,9 @@ use quorate::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::common::{Cluster, Journal, assert_says, eventually, local_config, machine, until, until_status};
+use crate::common::{
+    Cluster, Journal, Scratch, assert_says, eventually, local_config, machine, until, until_status,
+};
 
 #[derive(Serialize, Deserialize)]
 enum Sell {
@@ -156,11 +158,11 @@ async fn members_whose_apply_takes_from_a_hash_set_stop_and_one_call_gets_them_b
             .await;
         }
         let config = |node| cluster.config(node).reconcile();
-        let file = cluster.data_dir(9);
         let save = |config: Config| {
+            let files = Scratch::new();
             config
                 .machine(FairLottery::default())
-                .backup_with(Entries::All, &file)
+                .backup_with(Entries::All, files.path().join("backup"))
         };
         assert!((1..=3).any(|node| save(cluster.config(node)).is_err()));
         assert!((1..=3).all(|node| save(config(node)).is_ok()));

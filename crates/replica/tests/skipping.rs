@@ -125,7 +125,11 @@ async fn hanging_command_is_named_survives_a_shutdown_and_is_skipped() {
     let mut commands = vec![named[0]];
     for (id, node) in (1..).zip(&nodes) {
         node.closed().await;
-        back_up(&cluster.config(id), &mut commands, &files.path().join("backup"));
+        back_up(
+            &cluster.config(id),
+            &mut commands,
+            &files.path().join(id.to_string()),
+        );
     }
 
     (1..=3).for_each(|id| cluster.start_from(skipping(cluster.config(id), &commands)));

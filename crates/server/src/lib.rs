@@ -84,6 +84,8 @@ pub use process::ServerProcess;
 pub use quorate::archive;
 pub use quorate::{AllowedPeers, KeyPairFiles, PeerTls, TlsPolicy, TlsProtocol};
 pub use quorate_auth::{AuthConfig, AuthTokenError, BcryptCost, JwtConfig, SignMethod, TokenKind};
+#[doc(hidden)]
+pub use quorate_backup::LatestAccess;
 pub use quorate_backup::{
     Archived, Backup, BackupError, HashCheck, Losses, OfflineState, OfflineStateError, Origin, Position,
     Status as BackupStatus,

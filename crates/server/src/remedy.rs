@@ -4,6 +4,7 @@
 //! uses a corrupt directory, so the only member of a cluster is also told how to salvage what is still readable. Next
 //! to healthy members that would lose writes, so it is advised only if it is certain that there are none.
 
+use quorate::shell_word;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -93,7 +94,7 @@ pub(crate) async fn with_repair_steps(stopped: Stopped, node: &Node) -> Stopped 
     };
     if node.raft().configuration.members().len() > 1 {
         let data_dir = shell_path(&node.config().data_dir);
-        let name = quoted(&node.config().name);
+        let name = shell_word(&node.config().name);
         let message = format!(
             "{problem}. Restart this member while the other members are running. If this member fails again \
              although the cluster has a leader, run `quorate recover --data-dir {data_dir} --replace {name}`"
@@ -175,17 +176,7 @@ fn without_ending(path: &Path) -> PathBuf {
 /// An absolute path, quoted for a shell if necessary.
 pub(crate) fn shell_path(path: &Path) -> String {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    quoted(&path.display().to_string())
-}
-
-/// The text as one word of a shell.
-fn quoted(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+:@%,".contains(&byte);
-    if !text.is_empty() && text.bytes().all(is_plain) {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
+    shell_word(&path.display().to_string())
 }
 
 /// More revisions than a member makes between a backup and an accident; etcd's manual advises as many.

@@ -1,6 +1,6 @@
 //! Finds the backup that a command refers to, and its key.
 
-use crate::local_member::service::ServiceEnvironment;
+use crate::local_member::service::{self, ServiceEnvironment};
 use crate::selection;
 use anyhow::Context;
 use quorate_ctl::cluster_file::ClusterFile;
@@ -12,10 +12,10 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 /// A backup's URL, and the key file or cluster file that decrypts it.
-pub(super) struct Location {
+pub(crate) struct Location {
     url: String,
-    pub(super) key_file: Option<PathBuf>,
-    /// The cluster file that has supplied the URL.
+    key_file: Option<PathBuf>,
+    /// The file that has supplied the URL.
     source: Option<PathBuf>,
 }
 
@@ -45,6 +45,29 @@ impl Location {
         })
     }
 
+    /// Like [`Self::find`], but also uses the settings of the local service, and returns `None` if nothing on this
+    /// machine names a backup.
+    pub(crate) fn search(
+        url: Option<&str>,
+        key_file: Option<&Path>,
+        cluster_file: Option<&Path>,
+    ) -> anyhow::Result<Option<Self>> {
+        let has_url = |path: PathBuf| anyhow::Ok(ClusterFile::read(&path)?.settings.backup_url.is_some());
+        if url.is_some() || selection::cluster_file_path(cluster_file).map_or(Ok(false), has_url)? {
+            return Self::find(url, key_file, cluster_file).map(Some);
+        }
+        let Some(service) = ServiceEnvironment::read() else {
+            return Ok(None);
+        };
+        Ok(service.setting("BACKUP_URL").map(|url| Self {
+            url: url.to_owned(),
+            key_file: key_file
+                .or(service.setting("BACKUP_KEY_FILE").map(Path::new))
+                .map(Path::to_owned),
+            source: Some(service::FILE.into()),
+        }))
+    }
+
     fn of_cluster_file(given: Option<&Path>, key_file: Option<&Path>) -> anyhow::Result<Self> {
         let path = selection::cluster_file_path(given).context(
             "found no cluster.conf in this directory; pass the cluster file with --cluster-file, or the backup's URL",
@@ -69,9 +92,10 @@ impl Location {
     }
 
     /// If this is the backup of the local service, restarts the command with that service's object store credentials.
-    pub(super) fn adopt_service_credentials(&self) -> anyhow::Result<()> {
-        if names_backup(Path::new(crate::install::CLUSTER_FILE), &self.url)
-            && let Some(service) = ServiceEnvironment::read()
+    pub(crate) fn adopt_service_credentials(&self) -> anyhow::Result<()> {
+        if let Some(service) = ServiceEnvironment::read()
+            && (service.setting("BACKUP_URL") == Some(&self.url)
+                || names_backup(Path::new(crate::install::CLUSTER_FILE), &self.url))
         {
             service.adopt_object_store_variables()?;
         }
@@ -79,14 +103,14 @@ impl Location {
     }
 
     /// Says which backup the command uses, unless the user has named it.
-    pub(super) fn announce(&self) {
+    pub(crate) fn announce(&self) {
         if let Some(source) = &self.source {
             let url = without_user(&self.url);
             output::print_error(&format!("using the backup {url} from {}", source.display()));
         }
     }
 
-    pub(super) fn archive(&self) -> Result<ArchiveConfig, ArchiveError> {
+    pub(crate) fn archive(&self) -> Result<ArchiveConfig, ArchiveError> {
         super::archive(&self.url, self.key_file.as_deref())
     }
 }

@@ -4,9 +4,10 @@
 mod location;
 mod restore;
 
+pub(crate) use location::Location;
+
 use anyhow::{Context, anyhow};
 use clap::{Args, Subcommand};
-use location::Location;
 use quorate_ctl::{BackupQuery, UndoTarget};
 use quorate_etcd_api::mvccpb::KeyValue;
 use quorate_operations::backup;
@@ -21,7 +22,7 @@ use std::path::{Path, PathBuf};
 #[command(after_help = "\
 Examples:
   quorate backup list
-  quorate backup verify --max-age 5m
+  quorate backup verify
   quorate backup list s3://bucket/prefix --key-file backup.key
 
 The cluster file supplies the backup's location and key. Object storage
@@ -39,8 +40,8 @@ enum Action {
     #[command(after_help = "Example:\n  quorate backup list")]
     List(Source),
     /// Verify every object in a continuous backup, and report gaps and unrecoverable revisions. Exits with code 1
-    /// if the backup is corrupt
-    #[command(after_help = "Example:\n  quorate backup verify --max-age 5m")]
+    /// if the backup is corrupt or out of date
+    #[command(after_help = "Example:\n  quorate backup verify")]
     Verify {
         #[command(flatten)]
         source: Source,
@@ -134,6 +135,12 @@ pub(crate) async fn read_keys(query: BackupQuery) -> anyhow::Result<(i64, Vec<Ke
     });
     goal.lineage = query.lineage;
     interruptible(move |stop| {
+        // A recovered cluster has a new ID, and continues the backup of its predecessor.
+        let spans = archive.list()?.spans;
+        anyhow::ensure!(
+            spans.is_empty() || query.cluster.is_none_or(|id| spans.iter().any(|span| span.cluster == id)),
+            "the backup was written by another cluster; check --from and the endpoints, or pass --other-cluster"
+        );
         let scratch = temporary_scratch()?;
         let state = Archived::read(&archive, goal, &scratch, &mut watch(stop))?.state;
         let keys = state.keys(query.selection.range(), &|key| query.selection.contains(key))?;

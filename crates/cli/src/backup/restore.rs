@@ -4,11 +4,12 @@ use super::Source;
 use crate::snapshot::{NewMember, Pipe, TemporaryFile, shown, verified};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
+use quorate::backup::Freshness;
 use quorate_ctl::moment::Moment as Time;
 use quorate_ctl::output;
 use quorate_operations::terminal::{Output, interruptible, watch};
 use quorate_server::archive::{ArchiveConfig, Goal, Moment, Scratch, rfc3339};
-use quorate_server::{AccessRule, ArchiveRestore, Archived, Bump, Origin};
+use quorate_server::{AccessRule, ArchiveRestore, Archived, Origin};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,9 +31,7 @@ In a managed cluster (--cluster-file or --members-file), restore only one member
 and omit --initial-cluster. The other members join the restored member
 automatically.
 
-A replacement cluster can reuse the same --backup-url. If clients such as
-Kubernetes have seen revisions newer than the restored revision, add
---bump-revision 1000000000 --mark-compacted.";
+A replacement cluster can reuse the same --backup-url.";
 
 /// The arguments of `quorate backup restore`.
 #[derive(Args)]
@@ -50,9 +49,9 @@ pub(super) struct Options {
     /// contains the requested revision or time]
     #[arg(long, value_name = "NUMBER")]
     lineage: Option<u64>,
-    /// Write a snapshot file in etcd's format instead of a data directory. Use - for standard output. An existing
-    /// file is replaced only after the new snapshot is complete
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["data_dir", "name", "initial_cluster", "bump_revision"])]
+    /// Write a snapshot file in etcd's format instead of a data directory. Use - for standard output. Only the
+    /// latest revision replaces an existing snapshot
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["data_dir", "name", "initial_cluster", "bump_revision", "mark_compacted"])]
     file: Option<PathBuf>,
     /// Restore the users, passwords, roles and client certificates of the restore point instead of the newest ones in
     /// the backup. Credentials that were revoked since then work again
@@ -68,8 +67,7 @@ pub(super) struct Options {
 ///
 /// If the backup does not have the state or cannot be read, or the result cannot be written.
 pub(super) async fn run(options: Options) -> anyhow::Result<()> {
-    let location = options.source.location()?;
-    let archive = location.archive()?;
+    let archive = options.source.location()?.archive()?;
     let output = options.source.output;
     let moment = options
         .revision
@@ -79,19 +77,11 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     goal.lineage = options.lineage;
     let access = options.restore_credentials.then(AccessRule::restored);
     if let Some(file) = options.file {
-        let key = location.key_file.and_then(|key| key.canonicalize().ok());
-        ensure!(
-            key.is_none() || key != file.canonicalize().ok(),
-            "--file would overwrite the backup key file or cluster file; choose a different output path"
-        );
         return output::print(
             &interruptible(move |stop| save(&archive, goal, access.as_ref(), &file, output, stop)).await?,
         );
     }
-    let bump = Bump::By {
-        revisions: options.member.bump_revision,
-        mark_compacted: options.member.mark_compacted,
-    };
+    let bump = options.member.bump();
     let member = options.member.into_config();
     if let Some(time) = options
         .time
@@ -132,7 +122,12 @@ fn save(
         let scratch = super::temporary_scratch()?;
         return pipe.send(&read(&scratch)?.state).map(|()| String::new());
     }
-    let mut partial = TemporaryFile::begin(file)?.unguarded();
+    let freshness = if goal.moment == Moment::Latest {
+        Freshness::Current
+    } else {
+        Freshness::MaybeStale
+    };
+    let mut partial = TemporaryFile::begin(file, freshness)?.unguarded();
     // The lock on that file keeps other processes out of this folder.
     let folder = file.with_added_extension("part-work");
     let scratch = Scratch::at(folder)

@@ -100,8 +100,10 @@ impl Issue {
 
     async fn register(&self, admin: &Admin, record: &CertificateRecord) -> anyhow::Result<()> {
         let held = admin.roles_of(&self.name).await?;
+        self.permissions.check(&admin.roles().await?)?;
         self.permissions
-            .check(held.as_deref().unwrap_or_default(), &admin.roles().await?)?;
+            .check_read_only(admin, held.as_deref().unwrap_or_default())
+            .await?;
         if held.is_none() {
             admin.add_user(&self.name).await?;
         }

@@ -13,6 +13,7 @@ use comfy_table::{Table, presets};
 use quorate_ctl::credentials::{FILE_NAME, VARIABLE, format_expiry, unix_now};
 use quorate_ctl::output;
 use quorate_operations::terminal::Output;
+use quorate_tls::CertificateRecord;
 use records::State;
 use serde_json::json;
 use std::path::Path;
@@ -65,7 +66,11 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             name,
             serial,
             cluster,
-        } => revoke(&cluster.open()?, &name, serial.as_deref()).await,
+        } => {
+            let session = cluster.open()?;
+            revoke(&session, &name, serial.as_deref()).await?;
+            confirm_revocations(&session).await
+        }
     }
 }
 
@@ -118,7 +123,13 @@ async fn revoke(session: &Session, user: &str, serial: Option<&str>) -> anyhow::
         roles.with_context(|| format!("user {user:?} does not exist; see `quorate credentials list`"))?;
     let mut records = records::among(&roles);
     if let Some(serial) = serial {
-        records.retain(|record| record.serial.eq_ignore_ascii_case(&serial.replace(':', "")));
+        let is_meant =
+            |record: &CertificateRecord| record.serial.eq_ignore_ascii_case(&serial.replace(':', ""));
+        records.retain(is_meant);
+        // An earlier run may have revoked it without reaching every member.
+        if records.is_empty() && is_revoked(session, is_meant).await? {
+            return output::print(&format!("Certificate {serial} is already revoked.\n"));
+        }
         ensure!(
             !records.is_empty(),
             "user {user:?} has no certificate with serial {serial:?}; see `quorate credentials list`"
@@ -142,11 +153,46 @@ async fn revoke(session: &Session, user: &str, serial: Option<&str>) -> anyhow::
     for record in records {
         // The role stays until the certificate expires, so that a recovery can tell that it was revoked.
         session.admin.revoke_role(user, &record.to_string()).await?;
-        // A closed pipe must not leave the remaining certificates valid.
-        output::print_if_read(&format!(
+        output::print(&format!(
             "Revoked certificate {} of user {user:?}.\n",
             record.serial
         ))?;
     }
+    Ok(())
+}
+
+async fn is_revoked(
+    session: &Session,
+    is_meant: impl Fn(&CertificateRecord) -> bool,
+) -> anyhow::Result<bool> {
+    let was_issued = records::among(&session.admin.roles().await?)
+        .iter()
+        .any(&is_meant);
+    Ok(was_issued
+        && !records::fetch(session)
+            .await?
+            .iter()
+            .any(|(_, record)| is_meant(record)))
+}
+
+/// Fails if a member serves clients but cannot confirm that it has applied all committed changes.
+async fn confirm_revocations(session: &Session) -> anyhow::Result<()> {
+    let mut behind = Vec::new();
+    for answer in session.admin.views().await? {
+        match crate::status::views_in(&answer)?.first() {
+            Some(view) if view.has_quorum => {}
+            Some(_) => behind.push(answer.endpoint),
+            None => output::print_error(&format!(
+                "{} is unreachable, and may accept revoked certificates until it has rejoined the cluster",
+                answer.endpoint
+            )),
+        }
+    }
+    ensure!(
+        behind.is_empty(),
+        "{} may still accept revoked certificates, because it cannot reach a quorum; reconnect or stop that member, \
+         and repeat this command",
+        behind.join(", ")
+    );
     Ok(())
 }

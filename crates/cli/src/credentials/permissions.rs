@@ -3,9 +3,11 @@
 //! A prefix is granted through a role that is named after the permission, such as `read:/app/`. A role named after the
 //! user would outlive that user, and pass its permissions on to the next user with the same name.
 
+use anyhow::ensure;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use quorate_ctl::admin::Admin;
+use quorate_etcd_api::authpb::Permission;
 use quorate_etcd_api::authpb::permission::Type;
 use quorate_tls::CertificateRecord;
 
@@ -29,15 +31,15 @@ pub(super) enum Refusal {
     #[error("role {0:?} is the record of a certificate and has no permissions; remove it from --role")]
     Record(String),
     #[error(
-        "the credentials would not be read-only, because the user already has role {0:?}; choose another user \
+        "the credentials would not be read-only, because role {0:?} lets the user write to that prefix; choose another user \
          name, or remove the role with `quorate ctl user revoke-role`"
     )]
     NotReadOnly(String),
 }
 
 impl Permissions {
-    /// Checks the request against the roles that the user holds, and those that exist in the cluster.
-    pub(super) fn check(&self, held: &[String], existing: &[String]) -> Result<(), Refusal> {
+    /// Checks the request against the roles that exist in the cluster.
+    pub(super) fn check(&self, existing: &[String]) -> Result<(), Refusal> {
         for role in &self.role {
             if role.starts_with(CertificateRecord::PREFIX) {
                 return Err(Refusal::Record(role.clone()));
@@ -46,14 +48,34 @@ impl Permissions {
                 return Err(Refusal::UnknownRole(role.clone()));
             }
         }
-        let covers_a_prefix = |writable: &str| self.prefix.iter().any(|prefix| prefix.starts_with(writable));
-        for role in held {
-            let allows_writes = role == ROOT || role.strip_prefix(READ_WRITE).is_some_and(covers_a_prefix);
-            if self.read_only && allows_writes {
-                return Err(Refusal::NotReadOnly(role.clone()));
-            }
+        Ok(())
+    }
+
+    /// Fails if `--read-only` is set, but a role that the user holds or is about to get allows a write to a prefix.
+    pub(super) async fn check_read_only(&self, admin: &Admin, held: &[String]) -> anyhow::Result<()> {
+        if !self.read_only {
+            return Ok(());
+        }
+        // A role's name proves nothing, because an administrator can grant it other permissions.
+        let granted = self.prefix.iter().map(|prefix| format!("{READ}{prefix}"));
+        for role in held.iter().cloned().chain(granted) {
+            let permissions = admin.permissions_of(&role).await?;
+            let allows_writes = role == ROOT || permissions.iter().any(|it| self.is_written_by(it));
+            ensure!(!allows_writes, Refusal::NotReadOnly(role));
         }
         Ok(())
+    }
+
+    /// True if `permission` allows a write to any key under any of the prefixes.
+    fn is_written_by(&self, permission: &Permission) -> bool {
+        let overlaps = |prefix: &String| {
+            let prefix = prefix.as_bytes();
+            let has_no_end = permission.range_end == b"\0"[..];
+            // Either the range starts under the prefix, or it contains the prefix itself.
+            let contains_prefix = permission.key < *prefix && (has_no_end || permission.range_end > *prefix);
+            permission.key.starts_with(prefix) || contains_prefix
+        };
+        permission.perm_type() != Type::Read && self.prefix.iter().any(overlaps)
     }
 
     pub(super) async fn grant(&self, admin: &Admin, user: &str) -> anyhow::Result<()> {
@@ -90,7 +112,7 @@ mod tests {
                 role: vec![role.into()],
                 ..Permissions::default()
             };
-            permissions.check(&[], &["reader".into(), "certificate:1".into()])
+            permissions.check(&["reader".into(), "certificate:1".into()])
         };
         assert_eq!(check("root"), Ok(()));
         assert_eq!(check("reader"), Ok(()));
@@ -108,12 +130,27 @@ mod tests {
             read_only: true,
             role: Vec::new(),
         };
-        for role in ["root", "readwrite:/", "readwrite:/app/"] {
+        for (access, key, end, is_written) in [
+            (Type::Readwrite, "/", "0", true),
+            (Type::Readwrite, "/app/", "/app0", true),
+            (Type::Readwrite, "/app/cache/", "/app/cache0", true),
+            (Type::Write, "/app/flag", "", true),
+            (Type::Write, "/a", "\0", true),
+            (Type::Read, "/app/", "/app0", false),
+            (Type::Readwrite, "/a", "/app/", false),
+            (Type::Readwrite, "/app", "", false),
+            (Type::Readwrite, "/other/", "\0", false),
+        ] {
+            let permission = Permission {
+                perm_type: access.into(),
+                key: key.into(),
+                range_end: end.into(),
+            };
             assert_eq!(
-                permissions.check(&[role.into()], &[]),
-                Err(Refusal::NotReadOnly(role.into()))
+                permissions.is_written_by(&permission),
+                is_written,
+                "{permission:?}"
             );
         }
-        assert_eq!(permissions.check(&["readwrite:/other/".into()], &[]), Ok(()));
     }
 }

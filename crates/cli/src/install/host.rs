@@ -30,6 +30,7 @@ pub(super) struct Host {
     /// `None` if the file is missing or corrupt. The member's marker still identifies the secret then.
     pub(super) installed: Option<ClusterFile>,
     pub(super) is_ready: bool,
+    pub(super) has_leader: bool,
     pub(super) has_data: bool,
     /// False if the data has only been restored, so that no cluster depends on the member yet.
     pub(super) has_run: bool,
@@ -54,6 +55,7 @@ impl Host {
             unit_variables: unit.value("Environment").replace(' ', "\n"),
             installed: ClusterFile::read(Path::new(CLUSTER_FILE)).ok(),
             is_ready: unit.is_ready(),
+            has_leader: unit.has_leader(),
             ..Self::default()
         };
         let files = unit
@@ -188,6 +190,11 @@ impl Unit {
 
     pub(super) fn is_ready(&self) -> bool {
         self.value("ActiveState") == "active"
+    }
+
+    /// A member also becomes ready without a leader, to serve serializable reads.
+    pub(super) fn has_leader(&self) -> bool {
+        self.is_ready() && self.status().starts_with(crate::start::SERVING)
     }
 
     pub(super) fn is_waiting(&self) -> bool {

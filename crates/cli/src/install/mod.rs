@@ -140,7 +140,7 @@ fn await_start(before: &Host) -> anyhow::Result<String> {
     let started = Instant::now();
     loop {
         let unit = Unit::read()?;
-        if unit.is_ready() {
+        if unit.has_leader() || unit.is_ready() && !before.has_leader {
             return Ok(format!("Started the service. {}.", unit.status()));
         }
         if unit.has_failed() {
@@ -166,7 +166,7 @@ fn await_start(before: &Host) -> anyhow::Result<String> {
 }
 
 fn say(line: &str) -> anyhow::Result<()> {
-    output::print_if_read(&format!("{line}\n"))
+    output::print(&format!("{line}\n"))
 }
 
 /// The cluster file of the packaged service.

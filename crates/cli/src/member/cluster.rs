@@ -2,9 +2,9 @@
 
 use anyhow::{Context, anyhow, bail};
 use futures::StreamExt;
-use quorate_ctl::ClusterFlags;
 use quorate_ctl::endpoint::{Target, reason, staggered};
 use quorate_ctl::login::{self, AuthenticatedChannel, Token};
+use quorate_ctl::{ClusterFlags, diagnosis};
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -13,6 +13,7 @@ use quorate_etcd_api::etcdserverpb::{
     MemberRemoveRequest, StatusRequest, StatusResponse,
 };
 use quorate_etcd_api::own_member_urls;
+use quorate_server::view::Verdict;
 use quorate_server::{Scheme, Url};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +22,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::OnceCell;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
@@ -184,6 +185,19 @@ impl Cluster {
     /// If no endpoint answers.
     pub(super) async fn members(&self) -> anyhow::Result<Vec<Member>> {
         Ok(self.list().await?.0)
+    }
+
+    /// Whether any other member has a recent health report from member `id`. etcd has no such reports.
+    ///
+    /// # Errors
+    ///
+    /// If the certificates cannot be used.
+    pub(super) async fn hears_from(&self, id: u64) -> anyhow::Result<bool> {
+        let verdicts = diagnosis::verdicts(&self.flags, Instant::now() + CONNECT).await?;
+        let verdicts = verdicts.into_iter().flat_map(serde_json::from_value::<Verdict>);
+        Ok(verdicts
+            .flat_map(|verdict| verdict.members)
+            .any(|member| u64::from_str_radix(&member.id, 16) == Ok(id) && member.uptime.is_some()))
     }
 
     /// The roles as of the last call that listed or added members.

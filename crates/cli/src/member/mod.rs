@@ -107,7 +107,7 @@ struct Common {
 #[derive(Args)]
 struct New {
     /// Name of the new member
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = quorate_ctl::member_name)]
     name: String,
     /// Peer URL that the other members will use to connect to the new member
     #[arg(long, value_name = "URL")]

@@ -3,7 +3,7 @@
 
 use super::cluster::{Cluster, NewMember};
 use super::show;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use quorate_ctl::output;
 use quorate_etcd_api::etcdserverpb::Member;
 use std::time::{Duration, Instant};
@@ -17,12 +17,27 @@ pub(super) struct Replaced {
     pub(super) members: Vec<Member>,
 }
 
-/// Checks that a member does not answer at its client URLs.
+/// Checks that a member has stopped.
 ///
 /// # Errors
 ///
-/// If it answers.
+/// If it answers this command or its peers.
 pub(super) async fn check_dead(cluster: &Cluster, dead: &Member) -> anyhow::Result<()> {
+    check_no_response(cluster, dead).await?;
+    // A witness has no client port, and a firewall can hide that of any other member.
+    let deadline = Instant::now() + LAST_REPORT_EXPIRY;
+    while cluster.hears_from(dead.id).await? {
+        ensure!(
+            Instant::now() < deadline,
+            "member {:?} is still in contact with its peers; stop it before replacing it, or use --force",
+            dead.name
+        );
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+async fn check_no_response(cluster: &Cluster, dead: &Member) -> anyhow::Result<()> {
     if dead.client_ur_ls.is_empty() {
         return Ok(());
     }
@@ -126,8 +141,10 @@ async fn begin(cluster: &Cluster, dead: &Member, new: &mut NewMember) -> anyhow:
         None => added.with_context(|| {
             format!(
                 "removed member {:016x} but failed to add its replacement (retry with \
-                 `quorate ctl member add {} --peer-urls {url}`)",
-                dead.id, new.name
+                 `quorate ctl member add {} --peer-urls {}`)",
+                dead.id,
+                output::shell_word(&new.name),
+                output::shell_word(&url)
             )
         })?,
     };
@@ -207,6 +224,8 @@ async fn progress(cluster: &Cluster, member: &Member, new: &NewMember) -> String
 
 /// The time limit for an answer. A member that does not answer within it counts as dead.
 const ALIVE: Duration = Duration::from_secs(2);
+/// The time within which the peers notice that a member has stopped.
+const LAST_REPORT_EXPIRY: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(200);
 /// The time without an answer from any endpoint after which the command gives up.
 const ENDPOINTS_TIMEOUT: Duration = Duration::from_secs(60);

@@ -4,6 +4,7 @@ use super::Output;
 use super::cluster::{NewMember, Roles};
 use super::replace::Replaced;
 use comfy_table::{Table, presets};
+use quorate_ctl::output::shell_word;
 use quorate_etcd_api::etcdserverpb::{Member, MemberAddResponse};
 use serde_json::{Value, json};
 
@@ -83,14 +84,14 @@ pub(super) fn start_command(new: &NewMember, members: &[Member]) -> String {
     });
     let own = format!("{}={}", new.name, new.peer_url);
     let cluster: Vec<String> = others.chain([own]).collect();
-    let clients = new.listen_client_urls();
+    let clients = shell_word(&new.listen_client_urls());
     let certificates = new.certificate_flags();
     format!(
         "quorate start --name {name} --data-dir {directory} --listen-peer-urls {url}{certificates} --listen-client-urls {clients} --initial-cluster-state existing --initial-cluster {cluster}",
-        name = new.name,
-        directory = new.data_dir.display(),
-        url = new.peer_url,
-        cluster = cluster.join(","),
+        name = shell_word(&new.name),
+        directory = shell_word(&new.data_dir.to_string_lossy()),
+        url = shell_word(&new.peer_url.to_string()),
+        cluster = shell_word(&cluster.join(",")),
     )
 }
 
@@ -176,6 +177,16 @@ mod tests {
         let command = start_command(&new, &[]);
         assert!(
             command.contains("--key-file FILE --trusted-ca-file FILE --listen"),
+            "{command}"
+        );
+    }
+
+    #[test]
+    fn the_start_command_can_be_pasted() {
+        let new = NewMember::full("new $one".to_string(), "http://d:2380".parse().unwrap());
+        let command = start_command(&new, &[]);
+        assert!(
+            command.contains("--name 'new $one' --data-dir 'new $one.quorate' "),
             "{command}"
         );
     }

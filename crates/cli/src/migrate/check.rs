@@ -23,7 +23,7 @@ pub(super) async fn run(flags: &Flags, format: Output) -> anyhow::Result<()> {
         Output::Text => to_text(&pairing, &findings),
         Output::Json => serde_json::to_string_pretty(&to_json(&pairing, &findings))?,
     };
-    output::print_if_read(&format!("{report}\n"))?;
+    output::print(&format!("{report}\n"))?;
     ensure!(findings.has_passed(), Failure::Preflight);
     Ok(())
 }

@@ -34,7 +34,7 @@ pub(super) async fn run(flags: &Flags, choice: &Choice, consent: &Consent) -> an
         }
         None => finish(flags, choice, consent).await?,
     };
-    output::print_if_read(&format!("{}\n", summary(kept)))
+    output::print(&format!("{}\n", summary(kept)))
 }
 
 async fn finish(flags: &Flags, choice: &Choice, consent: &Consent) -> anyhow::Result<Side> {

@@ -33,7 +33,7 @@ pub(super) async fn run(
     }
 
     let revision = check_etcd(flags, key, &agreed).await?;
-    output::print_if_read(&consequences(&agreed, revision, abandoned))?;
+    output::print(&consequences(&agreed, revision, abandoned))?;
     confirm("Force the rollback to etcd?")?;
     // The operator may have taken a long time to answer.
     check_etcd(flags, key, &agreed).await?;

@@ -15,7 +15,7 @@ pub(super) async fn run(flags: &ClusterFlags, request: &Request, consent: &Conse
     let operation = operation_name(request.to);
     if pairing.source() == request.to {
         confirmations::recheck(&pairing).await?;
-        return output::print_if_read(&format!("No {operation} is needed. {}\n", summary(&pairing)));
+        return output::print(&format!("No {operation} is needed. {}\n", summary(&pairing)));
     }
     ensure!(pairing.is_active(), Refusal::Ended(pairing.source()));
     prepare(&pair, &pairing, request, consent).await?;
@@ -44,7 +44,7 @@ pub(super) async fn run(flags: &ClusterFlags, request: &Request, consent: &Conse
         ));
     }
     confirmations::wait(&result, &[]).await?;
-    output::print_if_read(&format!("The {operation} is complete. {}\n", summary(&result)))
+    output::print(&format!("The {operation} is complete. {}\n", summary(&result)))
 }
 
 /// Runs the preflight check, states the consequences, and asks for confirmation if they include a risk.

@@ -1,13 +1,13 @@
 //! `quorate recover`: finds the local member, and runs the shared [`recover`] command with the server's data formats.
 
-mod access;
+pub(crate) mod access;
 mod restorer;
 
 use crate::local_member::{self, LocalMember};
 use access::Access;
 use anyhow::{Context, bail};
 use clap::Args;
-use quorate::recovery::{self, Activity, Data, ExecuteOptions, LogSummary, Plan, Probe, Survey};
+use quorate::recovery::{self, Activity, Data, ExecuteOptions, Plan, Probe, Survey};
 use quorate_operations::recover::{self, DataKind, Program, Restorer, Sources};
 use quorate_server::offline::Entries;
 use quorate_server::{AccessRule, Backup, BackupError, HashCheck, Losses, OfflineState, cluster_builder};
@@ -78,21 +78,7 @@ impl Program for Server {
             }
             opened => opened?,
         };
-        let status = file.status()?;
-        let mut data = Data::default();
-        data.revision = Some(status.revision.unsigned_abs());
-        data.required_bytes = status.total_size;
-        if let Some(position) = file.position() {
-            data.revision = data.revision.max(Some(position.ancestry.first_revision));
-            data.ancestry = position.ancestry;
-            data.log = Some(LogSummary {
-                cluster: position.cluster,
-                last: position.last,
-                committed: position.committed,
-                term_starts: Vec::new(),
-            });
-        }
-        Ok(data)
+        Ok(crate::snapshot::describe(&file, &file.status()?))
     }
 
     fn revision_in(&self, directory: &Path, _: &Data) -> Option<u64> {

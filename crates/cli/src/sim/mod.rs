@@ -121,7 +121,7 @@ fn replay(seed: u64, trace: bool, shape: &RunFlags) -> anyhow::Result<()> {
         Ok(())
     };
     match verdict {
-        // A closed pipe must not hide that the run failed.
+        // An error while printing must not hide that the run failed.
         Err(failure) => bail!("{}", failure.summary()),
         Ok(report) => printed.and_then(|()| output::print(&format!("{report}\n"))),
     }

@@ -49,7 +49,7 @@ pub(super) fn replay(script: &Script, trace: bool, shape: &RunFlags) -> anyhow::
         run.hash()
     ));
     match run.violations().first() {
-        // A closed pipe must not hide that the run failed.
+        // An error while printing must not hide that the run failed.
         Some(violation) => bail!(
             "safety property \"{}\" violated: {}",
             violation.invariant.name(),

@@ -5,6 +5,8 @@
 //! - The state of a member that cannot run any more is read from its data directory.
 
 mod downloads;
+mod file;
+mod later_changes;
 mod offline;
 mod pipe;
 mod restore;
@@ -12,9 +14,10 @@ mod save;
 mod show;
 
 pub(crate) use downloads::Downloads;
+pub(crate) use file::{TemporaryFile, describe};
 pub(crate) use pipe::Pipe;
 pub(crate) use restore::{NewMember, Options as RestoreOptions, run as restore, shown};
-pub(crate) use save::{TemporaryFile, download};
+pub(crate) use save::download;
 pub(crate) use show::verified;
 
 use anyhow::Context;

@@ -1,9 +1,9 @@
 //! Reads the state of a member that does not run from its data directory.
 
-use super::save::{self, TemporaryFile};
-use super::{Output, show};
+use super::{Output, TemporaryFile, save, show};
 use anyhow::Context;
 use clap::Args;
+use quorate::backup::{Destination, Freshness};
 use quorate_ctl::output;
 use quorate_ctl::{StatusOutput, Table};
 use quorate_server::offline::Entries;
@@ -62,8 +62,9 @@ pub(super) async fn save(options: save::Options) -> anyhow::Result<()> {
         return pipe.send(&state);
     }
     let file = options.file.clone();
+    Destination::check_outside(&file, &directory)?;
     let saving = tokio::task::spawn_blocking(move || {
-        let mut partial = TemporaryFile::begin(&file)?;
+        let mut partial = TemporaryFile::begin(&file, Freshness::MaybeStale)?;
         partial.write_with(|out| state.write(out))?;
         anyhow::Ok((partial.finish()?, state))
     });

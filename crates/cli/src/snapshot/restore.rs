@@ -1,16 +1,14 @@
 //! `quorate snapshot restore`: the data directory of a member of a new cluster, made out of a backup.
 
-use super::Output;
+use super::{Output, later_changes};
 use crate::member::{certificate_flags, guessed_client_url};
 use crate::start;
 use anyhow::Context;
 use clap::Args;
 use quorate_ctl::list::{List, list};
-use quorate_ctl::output;
-use quorate_kv::AccessList;
+use quorate_ctl::output::{self, shell_word};
 use quorate_operations::terminal::interruptible;
-use quorate_server::{AccessRule, HashCheck, InitialCluster, Restore, Restored, ServerConfig, Url};
-use quorate_tls::CertificateRecord;
+use quorate_server::{AccessRule, Bump, HashCheck, InitialCluster, Restore, Restored, ServerConfig, Url};
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -20,6 +18,10 @@ Examples:
   quorate snapshot restore backup.db --name a --data-dir /var/lib/quorate \\
     --initial-advertise-peer-urls http://10.0.0.1:2380 \\
     --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380
+
+The revision is raised and the history is compacted, so that watching clients
+reload their keys. If the cluster has a continuous backup, its newest users and
+certificates replace those in the snapshot.
 
 Restore each member on its own machine from the same snapshot file. All flags
 must be identical on every member, except for --name,
@@ -38,8 +40,10 @@ pub(crate) struct Options {
     file: PathBuf,
     #[command(flatten)]
     member: NewMember,
+    #[command(flatten)]
+    later_changes: later_changes::Flags,
     /// Make the new cluster read-only for a migration without proxies. For a new migration, use `quorate migrate`
-    #[arg(long, conflicts_with = "bump_revision", hide = true)]
+    #[arg(long, conflicts_with_all = ["bump_revision", "mark_compacted"], hide = true)]
     follow: bool,
     /// Accept a snapshot whose integrity hash is missing or incorrect, such as the member/snap/db file of an etcd
     /// member that was shut down cleanly
@@ -91,13 +95,14 @@ pub(crate) struct NewMember {
     /// Token that distinguishes clusters restored from the same backup with the same members
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// Increase the restored revision by this amount, so that clients do not see the revision decrease
-    #[arg(long, value_name = "COUNT", default_value_t = 0)]
-    pub(crate) bump_revision: u64,
-    /// Mark all revisions before the bumped revision as compacted, which forces watch clients to reload their keys.
-    /// Requires --bump-revision
-    #[arg(long, requires = "bump_revision")]
-    pub(crate) mark_compacted: bool,
+    /// Increase the revision by this amount, and mark the earlier revisions as compacted. With 0, the revision and the
+    /// history are kept, which is safe only if no client has seen a later write [default: at least one billion; a
+    /// single member advances to the number of microseconds since 2026]
+    #[arg(long, value_name = "COUNT")]
+    bump_revision: Option<u64>,
+    /// Compact the history even with --bump-revision 0. Any other restore does so without this flag
+    #[arg(long)]
+    mark_compacted: bool,
 }
 
 /// Restores a backup.
@@ -108,6 +113,8 @@ pub(crate) struct NewMember {
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let output = options.output;
     let follows = options.follow;
+    let bump = options.member.bump();
+    let search = options.later_changes.search();
     if options.wal_dir.is_some() {
         output::print_error("--wal-dir has no effect: the WAL is always stored in the data directory");
     }
@@ -123,11 +130,20 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     if let Some(warning) = checked.warning() {
         output::print_error(warning);
     }
-    checked.set_access(AccessRule::new(|restored| {
-        warn_about_certificates(&restored);
-        restored
-    }));
-    let restored = interruptible(move |stop| Ok(checked.write(stop)?)).await?;
+    let restored = interruptible(move |stop| {
+        // A migration target takes its revisions and its users from the cluster that it follows.
+        if !follows {
+            let later = search.run(&checked, stop)?;
+            if let Some(access) = later.access {
+                checked.set_access(AccessRule::new(move |_restored| access.clone()));
+            }
+            if bump == Bump::BeyondClients {
+                checked.bump_beyond_clients(later.highest_revision);
+            }
+        }
+        Ok(checked.write(stop)?)
+    })
+    .await?;
     output::print(&shown(&restored, &member, output))?;
     if follows {
         output::print_error(
@@ -138,22 +154,6 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// This command reads only the file, so it cannot know what was revoked later.
-fn warn_about_certificates(restored: &AccessList) {
-    let holders = restored.users.iter().filter(|(_, user)| {
-        user.roles
-            .iter()
-            .any(|role| role.as_str().starts_with(CertificateRecord::PREFIX))
-    });
-    let names = Vec::from_iter(holders.map(|(name, _)| name.as_str()));
-    if !names.is_empty() {
-        output::print_error(&format!(
-            "warning: users {names:?} get the certificates in the snapshot, including any that were revoked since; to \
-             keep a cluster's current credentials, use `quorate recover --keep FILE` instead"
-        ));
-    }
-}
-
 impl Options {
     fn into_restore(self) -> Restore {
         Restore {
@@ -162,14 +162,27 @@ impl Options {
                 true => HashCheck::Skipped,
                 false => HashCheck::Required,
             },
-            bump_revision: self.member.bump_revision,
-            mark_compacted: self.member.mark_compacted,
+            bump_revision: self.member.bump_revision.unwrap_or_default(),
+            mark_compacted: self.member.compacts(),
             member: self.member.into_config(),
         }
     }
 }
 
 impl NewMember {
+    pub(crate) fn bump(&self) -> Bump {
+        self.bump_revision
+            .map_or(Bump::BeyondClients, |revisions| Bump::By {
+                revisions,
+                mark_compacted: self.compacts(),
+            })
+    }
+
+    /// Without a compaction, a resumed watch would skip the raised revisions and never learn of the restore.
+    fn compacts(&self) -> bool {
+        self.mark_compacted || self.bump_revision.is_some_and(|revisions| revisions > 0)
+    }
+
     pub(crate) fn into_config(self) -> ServerConfig {
         let data_dir = self
             .data_dir
@@ -228,10 +241,11 @@ fn next(member: &ServerConfig) -> String {
     let peer_url = &member.initial_advertise_peer_urls[0];
     let clients = guessed_client_url(peer_url).to_string();
     let start = format!(
-        "  quorate start --name {} --data-dir {} --listen-peer-urls {} --listen-client-urls {clients}{}",
-        member.name,
-        member.data_dir.display(),
-        start::join(&member.initial_advertise_peer_urls),
+        "  quorate start --name {} --data-dir {} --listen-peer-urls {} --listen-client-urls {}{}",
+        shell_word(&member.name),
+        shell_word(&member.data_dir.to_string_lossy()),
+        shell_word(&start::join(&member.initial_advertise_peer_urls)),
+        shell_word(&clients),
         certificate_flags(peer_url, &clients)
     );
     match member.initial_cluster.iter().count() {
@@ -241,7 +255,7 @@ fn next(member: &ServerConfig) -> String {
             "Restore all {count} members from the same backup before starting them. Start this member with \
              the following command, and keep --initial-cluster for later restarts:\n\n{start} \
              --initial-cluster {}\n",
-            member.initial_cluster
+            shell_word(&member.initial_cluster.to_string())
         ),
     }
 }

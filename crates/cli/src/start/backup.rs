@@ -67,6 +67,12 @@ impl Flags {
 }
 
 fn retention(text: &str) -> Result<Duration, &'static str> {
+    if text
+        .strip_suffix('m')
+        .is_some_and(|months| months.parse().is_ok_and(|months: u8| months <= 24))
+    {
+        return Err("could mean minutes or months; write days or seconds, such as 180d or 360s");
+    }
     let time = quorate_ctl::moment::with_days(text).filter(|time| time.as_secs() >= 2);
     time.ok_or("must be a duration of at least 2s with the unit d, h, m or s, such as 7d or 36h")
 }
@@ -80,7 +86,7 @@ mod tests {
         for (text, hours) in [("7d", 168), ("1d12h", 36), ("0.5d", 12), ("60m", 1)] {
             assert_eq!(retention(text), Ok(Duration::from_secs(hours * 3600)), "{text}");
         }
-        for text in ["", "0", "7", "d", "7days", "-1d", "1s", "99999999999d"] {
+        for text in ["", "0", "7", "d", "7days", "-1d", "1s", "6m", "99999999999d"] {
             assert!(retention(text).is_err(), "{text}");
         }
     }

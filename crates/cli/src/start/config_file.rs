@@ -196,29 +196,13 @@ fn unknown<'a>(pair: &Pair, block: &str, known: impl Iterator<Item = &'a str>) -
         "" => String::new(),
         block => format!(" in {block}"),
     };
-    let nearest = known.min_by_key(|name| distance(name, &pair.key));
+    let nearest = known.min_by_key(|name| strsim::levenshtein(name, &pair.key));
     format!(
         "line {}: unknown setting {:?}{in_block}; did you mean {:?}?",
         pair.line,
         pair.key,
         nearest.unwrap_or_default()
     )
-}
-
-/// The edit distance: the letters that are to be added, left out or replaced to make one word of the other.
-fn distance(one: &str, other: &str) -> usize {
-    let other: Vec<char> = other.chars().collect();
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (i, a) in one.chars().enumerate() {
-        let mut diagonal = i;
-        row[0] = i + 1;
-        for (j, b) in other.iter().enumerate() {
-            let replaced = diagonal + usize::from(a != *b);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[other.len()]
 }
 
 const MAX_BYTES: u64 = 1 << 20;

@@ -11,22 +11,22 @@ use std::time::Duration;
 #[command(next_help_heading = "Corruption checks")]
 pub(super) struct Corruption {
     /// Interval between corruption checks, in which the leader compares the data of all members. A CORRUPT alarm is
-    /// raised for a member whose data differs from the majority. 0 disables this check
+    /// raised for a member whose data differs from the majority. 0 disables this check [default: 5m with a cluster file,
+    /// and otherwise 0]
     #[arg(
         long,
         alias = "experimental-corrupt-check-time",
         value_name = "DURATION",
-        default_value = "0s",
         value_parser = duration
     )]
-    corrupt_check_time: Duration,
+    corrupt_check_time: Option<Duration>,
     /// Check for corruption before serving clients, and exit if this member's data differs from the majority of
     /// members. Equivalent to --feature-gates=InitialCorruptCheck=true
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     experimental_initial_corrupt_check: bool,
     /// Run a corruption check at the interval set by --compact-hash-check-time. Applies only if
-    /// --corrupt-check-time is 0. Equivalent to --feature-gates=CompactHashCheck=true
+    /// --corrupt-check-time is unset or 0. Equivalent to --feature-gates=CompactHashCheck=true
     #[arg(long, alias = "compact-hash-check-enabled", value_name = "BOOL", num_args = 0..=1, require_equals = true,
         default_value_t = false, default_missing_value = "true", action = clap::ArgAction::Set)]
     experimental_compact_hash_check_enabled: bool,
@@ -46,14 +46,20 @@ pub(super) struct Corruption {
 }
 
 impl Corruption {
+    /// Enables the periodic check, unless a flag has decided.
+    pub(super) fn check_by_default(&mut self) {
+        if self.checks().every.is_none() {
+            self.corrupt_check_time.get_or_insert(DEFAULT_INTERVAL);
+        }
+    }
+
     /// The times at which members compare their data.
     pub(super) fn checks(&self) -> CorruptionChecks {
         let by_compaction =
             self.experimental_compact_hash_check_enabled || self.feature_gates.is_on("CompactHashCheck");
-        let every = match (self.corrupt_check_time.is_zero(), by_compaction) {
-            (false, _) => Some(self.corrupt_check_time),
-            (true, true) => Some(self.compact_hash_check_time),
-            (true, false) => None,
+        let every = match self.corrupt_check_time {
+            None | Some(Duration::ZERO) if by_compaction => Some(self.compact_hash_check_time),
+            given => given,
         };
         CorruptionChecks {
             every: every.filter(|every| !every.is_zero()),
@@ -106,6 +112,7 @@ impl FromStr for FeatureGates {
     }
 }
 
+const DEFAULT_INTERVAL: Duration = Duration::from_mins(5);
 const ALL: &str = "AllAlpha";
 const SERVED: [&str; 3] = ["InitialCorruptCheck", "CompactHashCheck", ALL];
 /// Gates for what Quorate always does.
@@ -146,6 +153,24 @@ mod tests {
             checks("--feature-gates=AllAlpha=true,InitialCorruptCheck=false"),
             (Some(60), false)
         );
+    }
+
+    #[test]
+    fn default_interval_yields_to_any_flag() {
+        for (line, seconds) in [
+            ("", Some(300)),
+            ("--corrupt-check-time 0s", None),
+            ("--corrupt-check-time 1h", Some(3600)),
+            ("--feature-gates CompactHashCheck=true", Some(60)),
+        ] {
+            let mut flags = flags(line).unwrap();
+            flags.check_by_default();
+            assert_eq!(
+                flags.checks().every.map(|every| every.as_secs()),
+                seconds,
+                "{line}"
+            );
+        }
     }
 
     #[test]

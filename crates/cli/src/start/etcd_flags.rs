@@ -127,6 +127,22 @@ pub(crate) fn unread_variables<'a>(
     unread
 }
 
+/// Returns the variable of which the unread variable `name` is a misspelling.
+///
+/// Other `QUORATE_` variables are harmless, and Kubernetes injects some. `ETCD_` variables remain as etcd treats them.
+pub(crate) fn misspelled_variable<'a>(
+    name: &str,
+    flags: impl IntoIterator<Item = &'a str>,
+) -> Option<String> {
+    let given = name.strip_prefix("QUORATE_")?;
+    let distances = flags
+        .into_iter()
+        .map(suffix)
+        .map(|known| (strsim::osa_distance(given, &known), known));
+    let (distance, nearest) = distances.min()?;
+    (distance <= 1 + given.len() / 10).then(|| format!("QUORATE_{nearest}"))
+}
+
 /// The end of a flag's variable: `DATA_DIR` for `data-dir`.
 pub(crate) fn suffix(flag: &str) -> String {
     flag.to_uppercase().replace('-', "_")
@@ -181,6 +197,26 @@ mod tests {
             "--proxy off",
         ] {
             assert_eq!(note_of(words), Ok(None), "{words}");
+        }
+    }
+
+    #[test]
+    fn only_near_misses_count_as_misspelled() {
+        let flags = crate::start::flag_names();
+        let meant = |name| misspelled_variable(name, flags.iter().map(String::as_str));
+        assert_eq!(meant("QUORATE_DATADIR").unwrap(), "QUORATE_DATA_DIR");
+        assert_eq!(
+            meant("QUORATE_BACKUP_KEYFILE").unwrap(),
+            "QUORATE_BACKUP_KEY_FILE"
+        );
+        for name in [
+            "QUORATE_PORT",
+            "QUORATE_SERVICE_HOST",
+            "QUORATE_PROXY_DATA_DIR",
+            "QUORATE_HOME",
+            "ETCD_DATADIR",
+        ] {
+            assert_eq!(meant(name), None, "{name}");
         }
     }
 

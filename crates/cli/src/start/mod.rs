@@ -138,7 +138,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     start_logging(&options.log)?;
     process::settle();
     let stop = stop_signal()?;
-    warn_about_options(&options);
+    review_options(&options)?;
     let members_file = options.cluster.members_file.clone();
     let files = restart_check::files(&options);
     let settings = options.settings.clone();
@@ -245,14 +245,15 @@ fn start_logging(log: &flags::Log) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn warn_about_options(options: &Options) {
+/// Logs the settings that have no effect, and fails if one is a misspelled variable.
+fn review_options(options: &Options) -> anyhow::Result<()> {
     for note in &options.notes {
         tracing::warn!("{note}");
     }
     for note in options.corruption.notes() {
         tracing::warn!("{note}");
     }
-    warn_of_unread_variables();
+    check_variables()
 }
 
 /// Tells the log and systemd that a node has started, that it is ready, and that it still works.
@@ -292,11 +293,14 @@ fn with_flag(error: StartError) -> anyhow::Error {
 /// What a node that has become ready does for clients, as `systemctl status` shows it.
 fn service_status(has_leader: bool, clients: &str) -> String {
     if has_leader {
-        format!("Serving clients at {clients}")
+        format!("{SERVING} at {clients}")
     } else {
         format!("Waiting for a leader; serving only serializable reads at {clients}")
     }
 }
+
+/// The beginning of the service status of a member that has a leader.
+pub(crate) const SERVING: &str = "Serving clients";
 
 /// Logs the main settings before the node starts.
 fn log_settings(config: &ServerConfig) {
@@ -316,12 +320,19 @@ pub(crate) fn join(urls: &[Url]) -> String {
     urls.join(",")
 }
 
-fn warn_of_unread_variables() {
-    let unread = etcd_flags::unread_variables(variables(), flag_names().iter().map(String::as_str));
+fn check_variables() -> anyhow::Result<()> {
+    let flags = flag_names();
+    let unread = etcd_flags::unread_variables(variables(), flags.iter().map(String::as_str));
+    for name in &unread {
+        if let Some(meant) = etcd_flags::misspelled_variable(name, flags.iter().map(String::as_str)) {
+            anyhow::bail!("unknown environment variable {name}; rename it to {meant}, or unset it");
+        }
+    }
     if !unread.is_empty() {
         let names = unread.join(", ");
         tracing::warn!("ignoring unrecognized environment variables: {names}");
     }
+    Ok(())
 }
 
 /// The environment of this process.
@@ -441,7 +452,10 @@ impl Options {
         Ok(urls)
     }
 
-    fn config_from_flags(self) -> anyhow::Result<ServerConfig> {
+    fn config_from_flags(mut self) -> anyhow::Result<ServerConfig> {
+        if self.applied.is_some() {
+            self.corruption.check_by_default();
+        }
         let listen_client_urls = self.listen_client_urls()?;
         let (member, cluster) = (self.member, self.cluster);
         let peer_urls = match self.applied {

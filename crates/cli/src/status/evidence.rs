@@ -191,8 +191,10 @@ async fn through_client_port(options: &Options, deadline: &mut Deadline) -> anyh
                 evidence
                     .notes
                     .push(format!("No status from {}: {error}", answer.endpoint));
+                evidence.failed_endpoints.push((answer.endpoint, error));
             }
-            error => login_error = login_error.or(error),
+            Some(error) => login_error = login_error.or(Some(error)),
+            None => evidence.was_relayed = true,
         }
     }
     ensure!(

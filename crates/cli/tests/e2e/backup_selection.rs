@@ -72,7 +72,7 @@ fn snapshot_does_not_replace_a_file_with_a_secret() {
         let before = fs::read(site.path(file)).unwrap();
         let line = format!("backup restore --cluster-file production/cluster.conf --file {file}");
         let error = fails(quorate(&line).current_dir(&site.dir));
-        assert_says(error, &[file, "contains a key or a cluster secret"]);
+        assert_says(error, &[file, "not an intact snapshot file"]);
         assert_eq!(fs::read(site.path(file)).unwrap(), before);
     }
 }

@@ -56,10 +56,10 @@ async fn bench_reports_leftover_keys_and_how_to_delete_them() -> anyhow::Result<
     for workload in ["put", "txn", "node-leases"] {
         let note = note_of(workload)?;
         let prefix = note
-            .split('\'')
+            .split("ctl del --prefix ")
             .nth(1)
             .with_context(|| format!("no command in {note:?}"))?;
-        ctl(&["del", "--prefix", prefix])?;
+        ctl(&["del", "--prefix", prefix.trim()])?;
         let left = cluster.client(0).everything(0).await?;
         ensure!(left.len() == 1 && left[0].key == "007", "{workload}: {left:?}");
     }
@@ -99,7 +99,7 @@ async fn each_workload_is_answered_and_keeps_to_its_prefix() -> anyhow::Result<(
     // `fill`, `put` and `mixed` share their keys, and `lease` leaves none.
     let all = cluster.client(0).everything(0).await?;
     ensure!(all.len() == 4 * 150, "{} keys", all.len());
-    ensure!(all[0].key == "0000000000000000" && all[149].key == "0000000000000149");
+    ensure!(all[0].key == "_qb/000000000000" && all[149].key == "_qb/000000000149");
     ensure!(all[150..].iter().all(|kv| kv.key.starts_with(b"_qb/")));
     Ok(())
 }

@@ -157,3 +157,27 @@ const STALL_CAUSES: &[&str] = &[
     "uncommitted",
     "clock_skew",
 ];
+
+#[test]
+fn mangled_name_or_directory_starts_no_empty_store() {
+    let urls = "--listen-client-urls=http://127.0.0.1:0 --listen-peer-urls=http://127.0.0.1:0";
+    for (variable, value, problem) in [
+        ("ETCD_DATA_DIR", "data  # fast disk", "comment"),
+        ("ETCD_DATA_DIR", "data ", "space"),
+        ("ETCD_DATA_DIR", "\"data\"", "quotation marks"),
+        ("ETCD_NAME", "db1 ", "space"),
+        ("ETCD_NAME", "db\x1b[31m1\nsecond line", "control character"),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut start = crate::support::quorate(&format!("start {urls}"));
+        let output = start
+            .env(variable, value)
+            .current_dir(&directory)
+            .output()
+            .unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        crate::support::assert_says(&error, &[variable, problem]);
+        assert!(!error.contains('\x1b'), "{error:?}");
+        assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 0, "{value:?}");
+    }
+}

@@ -1,9 +1,9 @@
 //! Health while members are frozen: what `ctl endpoint health` and the log say.
 
 use crate::harness::cluster::Cluster;
-use crate::harness::eventually;
+use crate::harness::{eventually, run};
 use crate::space::health;
-use crate::support::{STEADY, binary, on_cluster, until};
+use crate::support::{STEADY, binary, endpoints, on_cluster, quorate, until};
 use anyhow::ensure;
 use std::process::Command;
 
@@ -26,6 +26,29 @@ async fn until_told(
         Ok(())
     })
     .await
+}
+
+#[test]
+fn remote_status_reports_a_killed_leader_at_once() {
+    on_cluster(3, "", async |cluster| {
+        let all = endpoints(cluster, 0..3);
+        eventually("the cluster is healthy", async || {
+            run(&mut quorate(&format!("status {all}")))
+        })
+        .await?;
+        let leader = cluster.leader().await?;
+        let survivor = cluster.others(leader)[0];
+        cluster.kill(leader)?;
+        cluster
+            .client(survivor)
+            .put_until_answered("key", "value")
+            .await?;
+        for asked in [all, endpoints(cluster, [survivor])] {
+            let output = quorate(&format!("status {asked}")).output()?;
+            ensure!(!output.status.success(), "{output:?}");
+        }
+        Ok(())
+    });
 }
 
 #[test]

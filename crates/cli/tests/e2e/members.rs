@@ -4,7 +4,9 @@ use crate::harness::cluster::Cluster;
 use crate::harness::verify::{agreement, check_record};
 use crate::harness::workload::Workload;
 use crate::harness::{eventually, run};
-use crate::support::{Site, TIMING, assert_refused, assert_says, binary, endpoints, on_cluster, until};
+use crate::support::{
+    Site, TIMING, assert_refused, assert_says, binary, endpoints, on_cluster, quorate, until,
+};
 use crate::way_back::between;
 use anyhow::{Context, ensure};
 use serde_json::Value;
@@ -179,6 +181,11 @@ fn a_witness_keeps_two_going_and_says_what_it_is() {
                 ensure!(member["isWitness"] == (member["name"] == "n3"), "{listed}");
             }
         }
+        let replace = format!("replace --dead n3 --name n3 --peer-url {}", cluster.peer_url(2));
+        assert_refused(
+            run(&mut quorate(&member(cluster, &[leader], &replace))),
+            &["use --force"],
+        );
         cluster.kill(leader)?;
         let other = 1 - leader;
         cluster.leader_among(&[other, 2]).await?;

@@ -43,7 +43,11 @@ async fn etcdutl_restores_a_backup_of_etcds_format_behind_a_link() -> anyhow::Re
     let restore = "snapshot restore b.db --data-dir data --skip-hash-check=false --initial-memory-map-size 0";
     call(&etcdutl, restore)?;
     let status = call(binary(), "snapshot status --data-dir volume")?;
-    ensure!(status.contains("revision 2"), "{status}");
+    let revision = status
+        .split("revision ")
+        .nth(1)
+        .and_then(|rest| rest.split(',').next());
+    ensure!(revision.unwrap().parse::<i64>()? > 1_000_000, "{status}");
     ensure!(call(&etcdutl, "-w json snapshot status b.db")?.contains(r#""revision":2"#));
     call(&etcdutl, "defrag --data-dir data")?;
     assert_refused(call(&etcdutl, restore), &["data is not empty"]);

@@ -25,6 +25,16 @@ fn a_reader_that_has_seen_enough_ends_the_printing_quietly() {
 }
 
 #[test]
+fn a_closed_pipe_does_not_hide_a_failed_check() {
+    let line = format!(
+        "ctl endpoint health -w json --command-timeout 100ms --endpoints {}:2379",
+        Site::new().address
+    );
+    let output = quorate(&line).stdout(closed_pipe()).output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+}
+
+#[test]
 fn a_mistake_nobody_can_read_is_still_a_mistake() {
     let status = quorate("start --nmae").stderr(closed_pipe()).status();
     assert_eq!(status.unwrap().code(), Some(2));

@@ -8,6 +8,7 @@ use crate::connection::{Client, Idempotency, kv};
 use crate::failure::{Failure, code};
 use crate::flags::Global;
 use crate::output;
+use anyhow::Context;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use futures::future::join_all;
@@ -39,7 +40,7 @@ pub(crate) struct Perf {
     /// Workload size: s (150 writes/s), m (1,000 writes/s), l (8,000 writes/s) or xl (15,000 writes/s)
     #[arg(long, value_name = "LOAD", default_value = "s")]
     load: String,
-    /// Key prefix for the test data; it must contain no keys, and all keys under it are deleted after the test
+    /// Key prefix for the test data; it must contain no keys, and the test data is deleted afterward
     #[arg(long, value_name = "PREFIX", default_value = "/etcdctl-check-perf/")]
     prefix: String,
     #[command(flatten)]
@@ -74,11 +75,11 @@ impl Perf {
     async fn run(&self, client: &Client) -> Result<(), Failure> {
         let loads = [(150, 50), (1000, 200), (8000, 500), (15_000, 1000)];
         let load = by_size(&self.load, loads.map(|(rate, clients)| Load { rate, clients }))?;
-        refuse_existing(client, &self.prefix).await?;
+        let prefix = private_prefix(client, &self.prefix).await?;
         let started = Instant::now();
-        let outcome = measure(client, load, &self.prefix).await;
+        let outcome = measure(client, load, &prefix).await;
         let took = started.elapsed();
-        self.cleanup.run(client, &self.prefix).await?;
+        self.cleanup.run(client, &prefix).await?;
         let (text, is_good) = verdict(load, &outcome, took);
         output::print(&text)?;
         match is_good {
@@ -106,21 +107,24 @@ pub(super) fn by_size<T>(name: &str, [small, medium, large, very_large]: [T; 4])
     }
 }
 
-/// Fails if there are keys with this prefix, since the check deletes them at its end.
+/// Returns a unique prefix below `prefix`, so that the cleanup deletes no keys that others have written meanwhile.
 ///
 /// # Errors
 ///
-/// If there is such a key.
-pub(super) async fn refuse_existing(client: &Client, prefix: &str) -> Result<(), Failure> {
+/// If `prefix` is in use, because an application could read the test data.
+pub(super) async fn private_prefix(client: &Client, prefix: &str) -> Result<String, Failure> {
     let request = RangeRequest {
         limit: 1,
         ..Keys::prefixed(prefix.to_owned()).request()
     };
     match client.range(request).await?.kvs.is_empty() {
-        true => Ok(()),
+        true => Ok(format!(
+            "{prefix}{:08x}/",
+            getrandom::u32().context("cannot generate a key prefix")?
+        )),
         false => Err(Failure::with(
             code::INVALID_INPUT,
-            format!("prefix {prefix:?} has keys. Delete with 'quorate ctl del --prefix {prefix}' first."),
+            format!("prefix {prefix:?} has keys; choose an unused --prefix"),
         )),
     }
 }

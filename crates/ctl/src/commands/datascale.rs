@@ -2,7 +2,7 @@
 //!
 //! The result is the growth of the process's resident memory, which the endpoint's own metrics report.
 
-use super::check::{Cleanup, by_size, refuse_existing};
+use super::check::{Cleanup, by_size, private_prefix};
 use crate::connection::{Client, Idempotency};
 use crate::endpoint;
 use crate::failure::{Failure, code};
@@ -27,7 +27,7 @@ pub(crate) struct Datascale {
     /// Workload size: s (10,000 keys), m (100,000 keys), l (1,000,000 keys) or xl (3,000,000 keys)
     #[arg(long, value_name = "LOAD", default_value = "s")]
     load: String,
-    /// Key prefix for the test data; it must contain no keys, and all keys under it are deleted after the test
+    /// Key prefix for the test data; it must contain no keys, and the test data is deleted afterward
     #[arg(long, value_name = "PREFIX", default_value = "/etcdctl-check-datascale/")]
     prefix: String,
     #[command(flatten)]
@@ -38,14 +38,14 @@ impl Datascale {
     pub(super) async fn run(&self, flags: &Global, client: &Client) -> Result<(), Failure> {
         let loads = [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)];
         let (keys, clients) = by_size(&self.load, loads)?;
-        refuse_existing(client, &self.prefix).await?;
+        let prefix = private_prefix(client, &self.prefix).await?;
         let before = self.memory(flags, "before").await?;
         output::print(&format!(
             "Start data scale check for work load [{keys} key-value pairs, {PAIR_BYTES} bytes per key-value, {clients} concurrent clients].\n"
         ))?;
-        let failures = self.write(client, keys, clients).await;
+        let failures = Self::write(client, &prefix, keys, clients).await;
         let after = self.memory(flags, "after").await?;
-        self.cleanup.run(client, &self.prefix).await?;
+        self.cleanup.run(client, &prefix).await?;
         if failures.is_empty() {
             let used = (after - before) / f64::from(1 << 20);
             let verdict = format!("PASS: Approximate system memory used : {used:.2} MB.\n");
@@ -59,15 +59,15 @@ impl Datascale {
     }
 
     /// Writes the keys, and returns the number of failures by their text.
-    async fn write(&self, client: &Client, keys: u64, clients: usize) -> BTreeMap<String, u64> {
+    async fn write(client: &Client, prefix: &str, keys: u64, clients: usize) -> BTreeMap<String, u64> {
         let bar = ProgressBar::new(keys);
         let filler = Bytes::from_static(&[b'x'; PAIR_BYTES / 2]);
         let writes = stream::iter(0..keys).map(|number| {
             let (filler, bar) = (filler.clone(), &bar);
             async move {
                 // The key is as long as the value.
-                let mut key = format!("{}{number:016x}", self.prefix).into_bytes();
-                key.resize(self.prefix.len() + PAIR_BYTES / 2, b'x');
+                let mut key = format!("{prefix}{number:016x}").into_bytes();
+                key.resize(prefix.len() + PAIR_BYTES / 2, b'x');
                 let answer = client.put(Idempotency::NotIdempotent, key.into(), filler).await;
                 bar.inc(1);
                 answer.err()
@@ -87,7 +87,7 @@ impl Datascale {
     async fn memory(&self, flags: &Global, when: &str) -> Result<f64, Failure> {
         let unknown = || {
             let message = format!("FAIL: Could not read {METRIC} {when} the put operations.\n");
-            output::print(&message).map_or(Failure::StdoutClosed, |()| Failure::Silent(code::ERROR))
+            output::print(&message).map_or_else(Failure::from, |()| Failure::Silent(code::ERROR))
         };
         let endpoint = flags.endpoints.first().ok_or_else(unknown)?;
         read_metric(flags, endpoint, METRIC).await.ok_or_else(unknown)

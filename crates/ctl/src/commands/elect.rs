@@ -1,7 +1,7 @@
 //! `elect`: campaigns, then leads until it is interrupted; or shows who leads.
 
 use super::kv::Range;
-use super::queue::{Interrupts, Session, prefix};
+use super::queue::{Interrupts, Session, prefix, revision_of};
 use super::watch::Changes;
 use crate::args::{self, Keys};
 use crate::connection::Client;
@@ -54,21 +54,20 @@ async fn campaign(
 ) -> Result<(), Failure> {
     let mut interrupts = Interrupts::catch()?;
     let session = Session::begin(client, TTL).await?;
-    let lead = async {
-        tokio::select! {
-            head = session.enter_queue(name.as_bytes(), args::bytes(proposal)) => {
-                let response = client.range(Keys::one(head?.key).request()).await?;
-                if response.kvs.is_empty() {
-                    return Err(Failure::error("no leader"));
-                }
-                printer.print(&Range::from(&response))?;
-            }
+    let queue = session.enter_queue(name.as_bytes(), args::bytes(proposal));
+    let outcome = async {
+        let head = tokio::select! {
+            head = session.run_while_renewing(queue) => head?,
             () = interrupts.next() => return Err(Failure::error("context canceled")),
-        }
-        interrupts.next().await;
-        Ok(())
-    };
-    let outcome = session.run_while_renewing(lead, "elect: session expired").await;
+        };
+        let lead = async {
+            printer.print(&Range::from(&head.response))?;
+            interrupts.next().await;
+            Ok(())
+        };
+        session.run_at_head(&head, lead).await
+    }
+    .await;
     // The lease ends with the leadership, so that the next candidate need not wait for it to expire.
     let ended = session.end().await;
     outcome.and(ended)
@@ -82,7 +81,7 @@ async fn observe(client: &Client, printer: Printer, prefix: &[u8]) -> Result<(),
     };
     loop {
         let mut leader = first(client, prefix).await?;
-        let at = revision(&leader);
+        let at = revision_of(&leader);
         if leader.kvs.is_empty() {
             match first_after(client, prefix, at).await? {
                 Some(found) => leader = found,
@@ -107,7 +106,7 @@ impl LeaderPrinter {
             Some(said) if said == self.said => Ok(()),
             said => {
                 self.said = said.unwrap_or_default();
-                self.printer.print(&Range::from(leader))
+                self.printer.stream(&Range::from(leader))
             }
         }
     }
@@ -124,7 +123,7 @@ async fn follow(
     let Some(kv) = leader.kvs.first() else {
         return Ok(());
     };
-    let from = revision(&leader).max(kv.mod_revision) + 1;
+    let from = revision_of(&leader).max(kv.mod_revision) + 1;
     let Some(mut changes) = Changes::of(client, Keys::one(kv.key.clone()), from).await? else {
         return Ok(());
     };
@@ -174,10 +173,6 @@ async fn first_after(client: &Client, prefix: &[u8], at: i64) -> Result<Option<R
         }
     }
     Ok(None)
-}
-
-fn revision(response: &RangeResponse) -> i64 {
-    response.header.as_ref().map_or(0, |header| header.revision)
 }
 
 /// The lease of a candidate in seconds. A leader that dies blocks the election for so long at most.

@@ -16,6 +16,7 @@ use quorate_etcd_api::etcdserverpb::{
     MemberListResponse, StatusResponse,
 };
 use quorate_etcd_api::{EtcdError, own_member_urls};
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
@@ -38,13 +39,13 @@ enum EndpointCommand {
     /// Show each endpoint's member ID, version, database size, leader status, and Raft term and index
     #[command(after_help = "Example:\n  quorate ctl endpoint status --cluster -w table")]
     Status(args::Ignored),
-    /// Show the hash of each endpoint's keys and values, to check that members are consistent
+    /// Show the hash of each endpoint's keys and values, and fail if members of one cluster differ
     #[command(after_help = "Example:\n  quorate ctl endpoint hashkv --cluster")]
     Hashkv {
         /// Ignored
         #[arg(hide = true)]
         words: Vec<OsString>,
-        /// Highest revision to include in the hash; 0 means the current revision
+        /// Highest revision to include in the hash; 0 means the latest revision that all endpoints have
         #[arg(
             long,
             value_name = "REVISION",
@@ -69,18 +70,40 @@ impl Endpoints {
                     Some(_) => Err(Failure::Silent(code::ERROR)),
                 }
             }
-            EndpointCommand::Hashkv { rev, .. } => {
-                let request = HashKvRequest { revision: *rev };
-                let ask = async |client: &Client| {
-                    let hash = async |service| maintenance(service).hash_kv(request).await;
-                    client.ask(Idempotency::Idempotent, hash).await
-                };
-                let (answers, failure) = each(&client, endpoints, "hash", ask).await?;
-                printer.print(&Hashes(answers))?;
-                failure.map_or(Ok(()), Err)
-            }
+            EndpointCommand::Hashkv { rev, .. } => compare_hashes(&client, endpoints, *rev, printer).await,
         }
     }
+}
+
+async fn compare_hashes(
+    client: &Client,
+    endpoints: Vec<String>,
+    mut revision: i64,
+    printer: Printer,
+) -> Result<(), Failure> {
+    let hash_at = async |revision| {
+        let ask = async |client: &Client| {
+            let hash = async |service| maintenance(service).hash_kv(HashKvRequest { revision }).await;
+            client.ask(Idempotency::Idempotent, hash).await
+        };
+        let (answers, failure) = each(client, endpoints.clone(), "hash", ask).await?;
+        Ok::<_, Failure>((Hashes(answers), failure))
+    };
+    let (mut hashes, mut failure) = hash_at(revision).await?;
+    // Under writes, the members are at different revisions, whose hashes say nothing about each other.
+    if revision <= 0
+        && let Some(lowest) = hashes.lagging_revision()
+    {
+        revision = lowest;
+        (hashes, failure) = hash_at(revision).await?;
+    }
+    printer.print(&hashes)?;
+    if hashes.prove_divergence(revision) {
+        return Err(Failure::error(
+            "the members have different data at the same revision; see `quorate docs troubleshooting`",
+        ));
+    }
+    failure.map_or(Ok(()), Err)
 }
 
 /// The endpoints that were given, or those of all members if `cluster`.
@@ -399,6 +422,48 @@ impl Report for Statuses {
 
 struct Hashes(Vec<(String, HashKvResponse)>);
 
+impl Hashes {
+    /// The responses, unless they come from several clusters.
+    fn of_one_cluster(&self) -> impl Iterator<Item = &HashKvResponse> + Clone {
+        let responses = self.0.iter().map(|(_, response)| response);
+        let clusters = responses
+            .clone()
+            .map(|response| response.header.map(|header| header.cluster_id));
+        let is_one = BTreeSet::from_iter(clusters).len() == 1;
+        responses.filter(move |_| is_one)
+    }
+
+    /// The lowest revision of the members, if it is not the revision of all.
+    fn lagging_revision(&self) -> Option<i64> {
+        let revisions = BTreeSet::from_iter(self.of_one_cluster().map(hashed_revision));
+        revisions.first().copied().filter(|_| revisions.len() > 1)
+    }
+
+    /// Only hashes of the same range of revisions are comparable. `requested` is 0 for the latest revision.
+    fn prove_divergence(&self, requested: i64) -> bool {
+        let range = |response: &HashKvResponse| {
+            let last = if requested > 0 {
+                requested
+            } else {
+                hashed_revision(response)
+            };
+            (response.compact_revision, last)
+        };
+        self.of_one_cluster().any(|one| {
+            self.of_one_cluster()
+                .any(|other| range(one) == range(other) && one.hash != other.hash)
+        })
+    }
+}
+
+/// The header can have a later revision, but etcd before 3.6 reports no other.
+fn hashed_revision(response: &HashKvResponse) -> i64 {
+    match response.hash_revision {
+        0 => response.header.map_or(0, |header| header.revision),
+        revision => revision,
+    }
+}
+
 impl Report for Hashes {
     fn simple(&self, text: &mut Text) {
         for (endpoint, hash) in &self.0 {
@@ -442,6 +507,31 @@ const QUORUM_WAIT: Duration = Duration::from_secs(2);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_etcd_api::etcdserverpb::ResponseHeader;
+
+    #[test]
+    fn only_comparable_hashes_are_compared() {
+        let hashes = |responses: [(u64, i64, i64, u32); 2]| {
+            let response = |(cluster_id, hash_revision, compact_revision, hash)| HashKvResponse {
+                header: Some(ResponseHeader {
+                    cluster_id,
+                    revision: 10,
+                    ..Default::default()
+                }),
+                hash,
+                compact_revision,
+                hash_revision,
+            };
+            Hashes(responses.map(|fields| (String::new(), response(fields))).into())
+        };
+        assert_eq!(hashes([(1, 9, 0, 1), (1, 7, 0, 2)]).lagging_revision(), Some(7));
+        assert_eq!(hashes([(1, 9, 0, 1), (2, 7, 0, 2)]).lagging_revision(), None);
+        assert!(hashes([(1, 9, 0, 1), (1, 9, 0, 2)]).prove_divergence(0));
+        assert!(!hashes([(1, 9, 0, 1), (1, 8, 0, 2)]).prove_divergence(0));
+        assert!(!hashes([(1, 9, 0, 1), (1, 9, 0, 1)]).prove_divergence(0));
+        assert!(!hashes([(1, 9, 0, 1), (1, 9, 5, 2)]).prove_divergence(0));
+        assert!(!hashes([(1, 9, 0, 1), (2, 9, 0, 2)]).prove_divergence(0));
+    }
 
     #[test]
     fn a_negative_size_is_zero() {

@@ -54,6 +54,11 @@ impl Put {
         let Some(key) = self.words.first() else {
             return Err(Failure::arguments(missing));
         };
+        if self.words.len() > 2 {
+            return Err(Failure::arguments(
+                "put command takes at most 2 arguments; put the value in quotes if it contains spaces",
+            ));
+        }
         let value = match (self.words.get(1), self.ignore_value) {
             (Some(_), true) => {
                 return Err(Failure::arguments(

@@ -99,8 +99,19 @@ impl Lease {
                 match once {
                     true => keep_alive_once(client, id, printer).await,
                     false => {
-                        keep_alive(client, id, |response| printer.print(response)).await?;
-                        Ok(output::print(&format!("lease {id:016x} expired or revoked.\n"))?)
+                        let deadline = Instant::now() + client.command_timeout();
+                        match keep_alive(client, id, deadline, |response, _| printer.stream(response)).await?
+                        {
+                            Ending::Gone => {
+                                Ok(output::print(&format!("lease {id:016x} expired or revoked.\n"))?)
+                            }
+                            Ending::NoAnswer => Err(Failure::with(
+                                code::BAD_CONNECTION,
+                                format!(
+                                    "no endpoint renewed lease {id:016x} in time, so it may have expired"
+                                ),
+                            )),
+                        }
                     }
                 }
             }
@@ -149,8 +160,16 @@ async fn keep_alive_once(client: &Client, id: i64, printer: Printer) -> Result<(
     }
 }
 
-/// Renews a lease until it is gone, or no server has answered for its whole time to live. Each answer goes to
-/// `each`.
+/// The reason why a lease is no longer renewed.
+pub(super) enum Ending {
+    /// It has expired or been revoked.
+    Gone,
+    /// No server has answered in time.
+    NoAnswer,
+}
+
+/// Renews a lease until it is gone, or no server has answered for its whole time to live. The first answer must
+/// arrive before `lives_until`. Each answer goes to `each`, with the time before which the lease cannot expire.
 ///
 /// # Errors
 ///
@@ -158,23 +177,23 @@ async fn keep_alive_once(client: &Client, id: i64, printer: Printer) -> Result<(
 pub(super) async fn keep_alive(
     client: &Client,
     id: i64,
-    each: impl Fn(&LeaseKeepAliveResponse) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    let mut lives_until = Instant::now() + client.command_timeout();
+    mut lives_until: Instant,
+    each: impl Fn(&LeaseKeepAliveResponse, Instant) -> Result<(), Failure>,
+) -> Result<Ending, Failure> {
     let mut attempt_limit = Duration::MAX;
     loop {
         let left = lives_until.saturating_duration_since(Instant::now());
         let started = Instant::now();
         let renewed = match renew(client, id, left, attempt_limit).await {
             Ok(renewed) => renewed,
-            Err(_) if Instant::now() >= lives_until => return Ok(()),
+            Err(_) if Instant::now() >= lives_until => return Ok(Ending::NoAnswer),
             Err(failure) => return Err(failure),
         };
         let Ok(ttl @ 1..) = u64::try_from(renewed.ttl) else {
-            return Ok(());
+            return Ok(Ending::Gone);
         };
         lives_until = started + Duration::from_secs(ttl);
-        each(&renewed)?;
+        each(&renewed, lives_until)?;
         // Three times as often as needed, so that one late renewal does not end the lease.
         let interval = Duration::from_millis(ttl.saturating_mul(1000) / 3);
         // A short lease would expire before a ping reveals a frozen member.

@@ -1,12 +1,11 @@
 //! `lock`: holds a lock until it is interrupted, or while a command runs.
 
 use super::kv::Range;
+use super::process_tree::ProcessTree;
 use super::queue::{Head, Interrupts, Session};
 use super::watch::{exit_text, start_text};
-use crate::args::Keys;
 use crate::connection::Client;
 use crate::failure::{Failure, code};
-use crate::output;
 use crate::print::Printer;
 use bytes::Bytes;
 use clap::Args;
@@ -18,10 +17,12 @@ use std::process::{Command, ExitStatus};
 /// The arguments of `lock`.
 #[derive(Args)]
 pub(crate) struct Lock {
-    /// Lock name, optionally followed by a command to run while holding the lock
+    /// Lock name, optionally followed by a command to run while holding the lock. If the lock is lost, the command and
+    /// its child processes are stopped
     #[arg(value_name = "NAME [COMMAND]")]
     words: Vec<OsString>,
-    /// TTL of the lock's lease, in seconds; if this process crashes, the lock is released when the lease expires
+    /// TTL of the lock's lease, in seconds. The lock is released this long after a crash, and is given up if the cluster
+    /// is unreachable for about half as long
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     ttl: i64,
 }
@@ -39,20 +40,20 @@ impl Lock {
         let session = Session::begin(client, self.ttl).await?;
         let queue = session.enter_queue(name.as_bytes(), Bytes::new());
         let held = tokio::select! {
-            head = session.run_while_renewing(queue, "session expired") => head,
+            head = session.run_while_renewing(queue) => head,
             () = interrupts.next() => Err(Failure::error("context canceled")),
         };
-        let outcome = match held {
-            Err(failure) => Err(failure),
-            Ok(head) if command.is_empty() => {
+        let outcome = match (held, command.split_first()) {
+            (Err(failure), _) => Err(failure),
+            (Ok(head), None) => {
                 let held = async {
-                    show(client, printer, head).await?;
+                    printer.print(&Range::from(&head.response))?;
                     interrupts.next().await;
                     Ok(())
                 };
-                session.run_while_renewing(held, "session expired").await
+                session.run_at_head(&head, held).await
             }
-            Ok(head) => run_command(command, &head, &session).await,
+            (Ok(head), Some((program, arguments))) => run_command(program, arguments, &head, &session).await,
         };
         // The lease ends with the lock, so that the next in the queue need not wait for it to expire.
         let ended = session.end().await;
@@ -60,38 +61,41 @@ impl Lock {
     }
 }
 
-async fn show(client: &Client, printer: Printer, head: Head) -> Result<(), Failure> {
-    let response = client.range(Keys::one(head.key).request()).await?;
-    match response.kvs.is_empty() {
-        true => Err(Failure::error("lock lost on init")),
-        false => printer.print(&Range::from(&response)),
-    }
-}
-
-/// Runs a command while the lock is held. Signals are caught here and have no effect, so that the command
-/// alone decides what they mean.
-async fn run_command(command: &[OsString], head: &Head, session: &Session<'_>) -> Result<(), Failure> {
-    let Some((program, arguments)) = command.split_first() else {
-        return Ok(());
-    };
-    let mut child = Command::new(program);
-    child
+/// Runs a command while the lock is held, and stops it if the lock is lost. Signals are caught here and have no effect,
+/// so that the command alone decides what they mean.
+async fn run_command(
+    program: &OsStr,
+    arguments: &[OsString],
+    head: &Head,
+    session: &Session<'_>,
+) -> Result<(), Failure> {
+    let mut command = Command::new(program);
+    command
         .args(arguments)
         .env("ETCD_LOCK_KEY", OsStr::from_bytes(&head.key))
         .env("ETCD_LOCK_REV", head.revision.to_string());
-    let mut running = tokio::task::spawn_blocking(move || child.status());
-    let ended = tokio::select! {
-        ended = &mut running => ended,
-        lost = session.lost() => {
-            let reason = lost.err().map_or("the lock's lease expired".to_string(), |failure| failure.to_string());
-            output::print_error(&format!("lost the lock while the command is still running: {reason}"));
-            running.await
-        }
+    let mut tree = None;
+    let run = async {
+        let failed = |error| Failure::error(start_text(program, &error));
+        let started = tree.insert(ProcessTree::spawn(command).map_err(failed)?);
+        let status = started.wait().await.map_err(failed)?;
+        // The lock may have been lost just before the command exited.
+        let confirmed = session.confirm(head).await;
+        confirmed.map_err(|failure| {
+            failure.within(|reason| format!("{reason} (the command has finished with {})", exit_text(status)))
+        })?;
+        Ok(status)
     };
-    match ended.map_err(|error| Failure::error(error.to_string()))? {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(Failure::with(exit_code(status), exit_text(status))),
-        Err(error) => Err(Failure::error(start_text(program, &error))),
+    let outcome = session.run_at_head(head, run).await;
+    match (outcome, tree) {
+        (Ok(status), _) if status.success() => Ok(()),
+        (Ok(status), _) => Err(Failure::with(exit_code(status), exit_text(status))),
+        (Err(failure), None) => Err(failure),
+        (Err(failure), Some(tree)) => {
+            // Half of the margin remains for the processes to die before the lease can expire.
+            tree.stop(session.margin / 2).await;
+            Err(failure.within(|reason| format!("lost the lock while the command was running: {reason}")))
+        }
     }
 }
 

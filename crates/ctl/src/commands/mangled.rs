@@ -109,12 +109,12 @@ proptest! {
     fn words_come_back_as_they_were_quoted(typed in vec(vec(any::<u8>(), 0..6), 0..5)) {
         let line: Vec<String> = typed.iter().map(|word| quote(word)).collect();
         let expected: Vec<OsString> = typed.into_iter().map(OsString::from_vec).collect();
-        prop_assert_eq!(words::split(&line.join(" ")), expected);
+        prop_assert_eq!(words::split(&line.join(" ")), Some(expected));
     }
 
     #[test]
     fn any_line_has_words_and_no_end_without_one(line in any::<String>()) {
-        let is_empty = words::split(&line).is_empty();
+        let is_empty = words::split(&line).is_some_and(|words| words.is_empty());
         prop_assert_eq!(is_empty, line.trim().is_empty());
         let _ = unquote(&line);
     }

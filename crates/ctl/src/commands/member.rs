@@ -149,7 +149,7 @@ impl Add {
     async fn run(&self, client: &Client, printer: Printer) -> Result<(), Failure> {
         let name = match self.words.as_slice() {
             [] => return Err(Failure::arguments("member name not provided")),
-            [name] => args::text(name),
+            [name] => member_name(&args::text(name)).map_err(Failure::arguments)?,
             _ => return Err(Failure::arguments("too many arguments")),
         };
         let peer_urls = checked(&self.peer_urls)?;
@@ -168,6 +168,18 @@ impl Add {
     }
 }
 
+/// Parses the name of a new member, which must fit into `--initial-cluster`.
+///
+/// # Errors
+///
+/// If it does not.
+pub fn member_name(text: &str) -> Result<String, &'static str> {
+    if text.contains(|character: char| character.is_control() || matches!(character, ',' | '=')) {
+        return Err("a member name must not contain commas, equals signs or control characters");
+    }
+    Ok(text.to_owned())
+}
+
 /// The environment variables with which a new member is to be started.
 fn environment(id: u64, name: &str, members: &[Member], urls: &[String]) -> String {
     let named = members.iter().flat_map(|member| {
@@ -175,10 +187,18 @@ fn environment(id: u64, name: &str, members: &[Member], urls: &[String]) -> Stri
         member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
     });
     let cluster: Vec<String> = named.collect();
+    // Both shells and systemd read these escapes between double quotation marks.
+    let escape = |text: &str| {
+        let special = ['\\', '"', '$', '`'].into_iter();
+        special.fold(text.to_owned(), |text, mark| {
+            text.replace(mark, &format!("\\{mark}"))
+        })
+    };
     format!(
-        "\nETCD_NAME={name:?}\nETCD_INITIAL_CLUSTER=\"{}\"\nETCD_INITIAL_ADVERTISE_PEER_URLS=\"{}\"\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
-        cluster.join(","),
-        urls.join(",")
+        "\nETCD_NAME=\"{}\"\nETCD_INITIAL_CLUSTER=\"{}\"\nETCD_INITIAL_ADVERTISE_PEER_URLS=\"{}\"\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
+        escape(name),
+        escape(&cluster.join(",")),
+        escape(&urls.join(","))
     )
 }
 

@@ -7,13 +7,15 @@ use crate::endpoint::TlsFlags;
 use crate::failure::Failure;
 use crate::flags::{Global, TransportFlags};
 use crate::output;
+use crate::print::text::quote;
 use bytes::Bytes;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::request_op::Request;
+use quorate_etcd_api::etcdserverpb::response_op::Response;
 use quorate_etcd_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
-use quorate_etcd_api::mvccpb::Event;
 use quorate_etcd_api::mvccpb::event::EventType;
+use quorate_etcd_api::mvccpb::{Event, KeyValue};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -36,6 +38,10 @@ pub(crate) struct MakeMirror {
     /// Strip --prefix from the keys written to the destination cluster
     #[arg(long)]
     no_dest_prefix: bool,
+    /// How to handle keys under the destination prefix that the source does not have [default: keep if
+    /// --no-dest-prefix removes a prefix, and otherwise refuse]
+    #[arg(long, value_enum, value_name = "ACTION")]
+    extra_keys: Option<ExtraKeys>,
     /// User for authenticating to the destination cluster, as NAME or NAME:PASSWORD
     #[arg(long, value_name = "USER", default_value = "", hide_default_value = true)]
     dest_user: String,
@@ -55,6 +61,17 @@ pub(crate) struct MakeMirror {
     /// bundle is set
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     dest_insecure_transport: bool,
+}
+
+/// The treatment of keys that only the destination has: its own data, or deletions that an earlier run has missed.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum ExtraKeys {
+    /// Fail before writing anything
+    Refuse,
+    /// Delete them
+    Delete,
+    /// Leave them in place
+    Keep,
 }
 
 impl MakeMirror {
@@ -80,6 +97,13 @@ impl MakeMirror {
             Credentials::of_user(&self.dest_user, &self.dest_password, "Destination Password: ")?;
         let mut flags = flags.clone();
         flags.endpoints = vec![destination];
+        // Without their prefix, the mirrored keys cannot be told from the destination's other keys.
+        let loses_prefix = self.no_dest_prefix && !self.prefix.is_empty();
+        let by_default = if loses_prefix {
+            ExtraKeys::Keep
+        } else {
+            ExtraKeys::Refuse
+        };
         let mirror = Mirror {
             source: client,
             target: Client::with_login(&flags, tls, credentials)?,
@@ -89,6 +113,7 @@ impl MakeMirror {
                 (false, true) => args::bytes(&self.prefix),
                 (false, false) => args::bytes(&self.dest_prefix),
             },
+            extra_keys: self.extra_keys.unwrap_or(by_default),
             copied: AtomicU64::new(0),
         };
         tokio::select! {
@@ -103,6 +128,7 @@ struct Mirror<'a> {
     target: Client,
     prefix: Bytes,
     target_prefix: Bytes,
+    extra_keys: ExtraKeys,
     /// The number of puts and deletes that were made at the target.
     copied: AtomicU64,
 }
@@ -117,7 +143,12 @@ impl Mirror<'_> {
     }
 
     async fn run(&self) -> Result<(), Failure> {
-        let mut next = self.copy_all().await? + 1;
+        let revision = self.current_revision().await?;
+        if self.extra_keys != ExtraKeys::Keep {
+            self.handle_extra_keys(revision).await?;
+        }
+        self.copy_all(revision).await?;
+        let mut next = revision + 1;
         loop {
             let keys = Keys::prefixed(self.prefix.clone());
             let Some(mut changes) = Changes::of(self.source, keys, next).await? else {
@@ -131,27 +162,117 @@ impl Mirror<'_> {
             }
             if changes.is_compacted {
                 output::print_error(&format!(
-                    "cannot resume mirroring at revision {next}, so the destination may be out of date; delete \
-                     the mirrored keys there, and run make-mirror again"
+                    "cannot resume mirroring at revision {next}, so the destination may be out of date; run \
+                     make-mirror again"
                 ));
                 return Err(Failure::error(EtcdError::Compacted.message()));
             }
         }
     }
 
-    /// Copies all keys, and returns the revision at which they were read.
-    async fn copy_all(&self) -> Result<i64, Failure> {
+    /// Returns the revision of the source, unless the mirror would copy its own writes forever.
+    async fn current_revision(&self) -> Result<i64, Failure> {
+        // Cluster IDs would not do, because independent clusters with default settings have the same one.
+        let address = |url: &String| {
+            url.rsplit("://")
+                .next()
+                .map(|rest| rest.replace("localhost", "127.0.0.1"))
+        };
+        let sources = Vec::from_iter(self.source.endpoints().iter().map(address));
+        let is_own_target = self
+            .target
+            .endpoints()
+            .iter()
+            .any(|url| sources.contains(&address(url)));
+        if is_own_target && self.target_prefix.starts_with(&self.prefix) {
+            return Err(Failure::arguments(
+                "the destination is the source cluster, so --dest-prefix must be outside --prefix",
+            ));
+        }
+        let request = Keys::one(Keys::prefixed(self.prefix.clone()).key).request();
+        Ok(self
+            .source
+            .range(request)
+            .await?
+            .header
+            .unwrap_or_default()
+            .revision)
+    }
+
+    /// Finds the keys at the target that the source lacks at `revision`. No watch event would ever delete them.
+    async fn handle_extra_keys(&self, revision: i64) -> Result<(), Failure> {
+        let mut request = RangeRequest {
+            limit: MAX_OPERATIONS as i64,
+            keys_only: true,
+            ..Keys::prefixed(self.target_prefix.clone()).request()
+        };
+        loop {
+            let page = self.target.range(request.clone()).await?;
+            let extra = self.missing_at_source(&page.kvs, revision).await?;
+            if let (Some(key), ExtraKeys::Refuse) = (extra.first(), self.extra_keys) {
+                return Err(Failure::error(format!(
+                    "the destination has keys that the source does not have, such as {}; check the destination, \
+                     and pass --extra-keys delete or --extra-keys keep",
+                    quote(key)
+                )));
+            }
+            let delete = |key| {
+                Request::RequestDeleteRange(DeleteRangeRequest {
+                    key,
+                    ..Default::default()
+                })
+            };
+            let requests = extra
+                .into_iter()
+                .map(|key| RequestOp {
+                    request: Some(delete(key)),
+                })
+                .collect();
+            self.send(Batch {
+                requests,
+                ..Batch::default()
+            })
+            .await?;
+            match page.kvs.last() {
+                Some(last) if page.more => request.key = [last.key.as_ref(), b"\0"].concat().into(),
+                Some(_) | None => return Ok(()),
+            }
+        }
+    }
+
+    async fn missing_at_source(&self, copies: &[KeyValue], revision: i64) -> Result<Vec<Bytes>, Failure> {
+        let count_original = |copy: &KeyValue| {
+            let key = [&self.prefix, &copy.key[self.target_prefix.len()..]].concat();
+            let range = RangeRequest {
+                revision,
+                count_only: true,
+                ..Keys::one(key).request()
+            };
+            RequestOp {
+                request: Some(Request::RequestRange(range)),
+            }
+        };
+        let request = TxnRequest {
+            success: copies.iter().map(count_original).collect(),
+            ..TxnRequest::default()
+        };
+        let txn = async |service| kv_client(service).txn(request.clone()).await;
+        let counts = self.source.ask(Idempotency::Idempotent, txn).await?.responses;
+        let missing = copies.iter().zip(counts).filter(
+            |(_, count)| matches!(&count.response, Some(Response::ResponseRange(range)) if range.count == 0),
+        );
+        Ok(missing.map(|(copy, _)| copy.key.clone()).collect())
+    }
+
+    /// Copies all keys as of one revision.
+    async fn copy_all(&self, revision: i64) -> Result<(), Failure> {
         let mut request = RangeRequest {
             limit: PAGE,
+            revision,
             ..Keys::prefixed(self.prefix.clone()).request()
         };
         loop {
             let page = self.source.range(request.clone()).await?;
-            // All pages are read at the revision of the first, so that together they are one state of the
-            // source.
-            if request.revision == 0 {
-                request.revision = page.header.map_or(0, |header| header.revision);
-            }
             for kv in &page.kvs {
                 let key = self.renamed(&kv.key);
                 let value = kv.value.clone();
@@ -161,7 +282,7 @@ impl Mirror<'_> {
             }
             match page.kvs.last() {
                 Some(last) if page.more => request.key = [last.key.as_ref(), b"\0"].concat().into(),
-                Some(_) | None => return Ok(request.revision),
+                Some(_) | None => return Ok(()),
             }
         }
     }

@@ -15,6 +15,7 @@ mod maintenance;
 mod mangled;
 mod member;
 mod mirror;
+mod process_tree;
 mod queue;
 mod role;
 mod snapshot;
@@ -23,6 +24,7 @@ mod undo;
 mod usage;
 mod watch;
 
+pub use member::member_name;
 pub use snapshot::StatusOutput;
 pub use undo::{BackupQuery, Target as UndoTarget};
 

@@ -2,13 +2,12 @@
 //! has the other commands.
 
 use crate::Program;
-use crate::connection::{Client, maintenance};
+use crate::connection::Client;
 use crate::failure::{Failure, code};
 use crate::flags::Global;
-use crate::output;
 use crate::print::{Format, Printer, unsupported};
+use crate::{output, snapshot_request};
 use clap::{Subcommand, ValueEnum};
-use quorate_etcd_api::etcdserverpb::SnapshotRequest;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use tokio::time::timeout;
@@ -16,7 +15,7 @@ use tokio::time::timeout;
 /// The commands of `snapshot`.
 #[derive(Subcommand)]
 pub(crate) enum Snapshot<P: Program> {
-    /// Save a snapshot of one member's data to a file
+    /// Save a snapshot with every acknowledged write to a file
     #[command(after_help = "Example:\n  quorate ctl snapshot save backup.db --endpoints 10.0.0.1:2379")]
     Save {
         /// File to write the snapshot to, or - for standard output
@@ -86,13 +85,13 @@ async fn save_to<P: Program>(words: &[OsString], flags: &Global) -> Result<(), F
         return Err(Failure::with(code::INTERRUPTED, message));
     }
     let open = async {
-        let service = client.service().await?;
-        let opened = maintenance(service).snapshot(SnapshotRequest {}).await;
-        Ok::<_, Failure>(opened?.into_inner())
+        let service = timeout(client.command_timeout(), client.service()).await;
+        let service = service.map_err(|_elapsed| Failure::deadline())??;
+        // Only the first answer has a time limit: the rest takes as long as the data are large.
+        let opened = timeout(client.command_timeout(), snapshot_request::current(service)).await;
+        Ok::<_, Failure>(opened.map_err(|_elapsed| Failure::error(NO_CONFIRMATION))??)
     };
-    // Only the first answer has a time limit: the rest takes as long as the data are large.
-    let opened = timeout(client.command_timeout(), open).await;
-    let stream = opened.unwrap_or_else(|_| Err(Failure::deadline()));
+    let stream = open.await;
     let stream = stream.map_err(|it| it.exits_with(code::INTERRUPTED))?;
     let file = Path::new(file);
     let saved = P::save(stream, file, &endpoints.join(" ")).await;
@@ -101,3 +100,6 @@ async fn save_to<P: Program>(words: &[OsString], flags: &Global) -> Result<(), F
     }
     Ok(())
 }
+
+const NO_CONFIRMATION: &str = "context deadline exceeded: the member has not confirmed that it has every acknowledged \
+    write; use another member, or save this member's data with `quorate snapshot save --allow-stale`";

@@ -99,10 +99,14 @@ fn invalid(message: impl Into<String>) -> Failure {
 fn compare(line: &str) -> Result<Compare, Failure> {
     let (target, rest) = line.split_once('(').unwrap_or((line, ""));
     let target = target.trim();
-    let (key, operator, value) = parts(rest).map_err(|(key, operator)| {
+    let (key, operator, value, extra) = parts(rest).map_err(|(key, operator)| {
         let got = format!("{target}({}) {operator} \"\"", quote(&key));
         invalid(format!("malformed comparison: {line}; got {got}"))
     })?;
+    if !extra.is_empty() && !extra.starts_with('#') {
+        let reason = format!("unexpected text {extra}; put each comparison on its own line");
+        return Err(invalid(format!("malformed comparison: {line} ({reason})")));
+    }
     let result = match operator {
         "=" => CompareResult::Equal,
         "!=" => CompareResult::NotEqual,
@@ -138,8 +142,8 @@ fn compare(line: &str) -> Result<Compare, Failure> {
     })
 }
 
-/// Splits what follows the parenthesis: `"key") operator "value"`. The error has the parts that were found.
-fn parts(text: &str) -> Result<(Bytes, &str, Bytes), (Bytes, &str)> {
+/// Splits what follows the parenthesis: `"key") operator "value" extra`. The error has the parts that were found.
+fn parts(text: &str) -> Result<(Bytes, &str, Bytes, &str), (Bytes, &str)> {
     let (key, rest) = unquote(text.trim_start()).ok_or((Bytes::new(), ""))?;
     let Some(rest) = rest
         .strip_prefix(')')
@@ -150,7 +154,7 @@ fn parts(text: &str) -> Result<(Bytes, &str, Bytes), (Bytes, &str)> {
     let rest = rest.trim_start();
     let (operator, rest) = rest.split_at(rest.find([' ', '\t']).unwrap_or(rest.len()));
     match unquote(rest.trim_start()) {
-        Some((value, _)) => Ok((key, operator, value)),
+        Some((value, extra)) => Ok((key, operator, value, extra.trim())),
         None => Err((key, operator)),
     }
 }
@@ -169,7 +173,9 @@ fn operation(line: &str) -> Result<RequestOp, Failure> {
         .no_binary_name(true)
         .disable_help_subcommand(true);
     let bad = |_| invalid(format!("invalid txn request: {line}"));
-    let matches = command.try_get_matches_from(words::split(line)).map_err(bad)?;
+    let words = words::split(line)
+        .ok_or_else(|| invalid(format!("invalid txn request: {line} ({})", words::BAD_QUOTES)))?;
+    let matches = command.try_get_matches_from(words).map_err(bad)?;
     // Standard input has the transaction, so it cannot have the value of a `put` too.
     let no_input = || Ok(Bytes::new());
     let request = match Operation::from_arg_matches(&matches).map_err(bad)? {
@@ -300,6 +306,18 @@ mod tests {
             let compare = compare(line).unwrap();
             assert_eq!(compare.result, i32::from(result), "{line}");
             assert_eq!(compare.target_union, Some(union), "{line}");
+        }
+    }
+
+    #[test]
+    fn no_part_of_a_line_is_dropped() {
+        for (text, reason) in [
+            ("mod(\"k\") > \"0\" && val(\"k\") = \"v\"\n\n\n\n", "its own line"),
+            ("\nput k hello world\n\n\n", "put the value in quotes"),
+            ("\nput k \"a b\n\n\n", "no closing quotation mark"),
+        ] {
+            let error = read_from(text.as_bytes()).unwrap_err();
+            assert!(error.contains(reason), "{error}");
         }
     }
 

@@ -22,7 +22,7 @@ use quorate_etcd_api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, W
 use quorate_etcd_api::mvccpb::Event;
 use std::collections::BTreeMap;
 use std::env;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::process::{Command, ExitStatus};
@@ -163,8 +163,8 @@ fn read_lines(sender: UnboundedSender<Line>) {
 
 fn parse_line(line: &str) -> Result<Line, String> {
     let line = line.trim();
-    let words = words::split(line);
     let invalid = |reason: &str| format!("Invalid command {line} ({reason})");
+    let words = words::split(line).ok_or_else(|| invalid(words::BAD_QUOTES))?;
     match words.split_first() {
         None => Err(format!("Invalid command: {line} (watch and progress supported)")),
         Some((first, [])) if first == "progress" => Ok(Line::Progress),
@@ -276,10 +276,10 @@ impl Session<'_> {
             } else if response.events.is_empty() && revision != 0 {
                 output::print(&format!("progress notify: {revision}\n"))?;
             }
-            self.printer.print(&response)?;
+            self.printer.stream(&response)?;
             if !command.is_empty() {
                 for event in &response.events {
-                    run_command(&command, event, revision)?;
+                    run_command(&command, event)?;
                 }
             }
             if response.canceled && self.is_single {
@@ -414,7 +414,7 @@ async fn fail_over(client: &Client, status: Status) -> Result<(), Failure> {
 }
 
 /// Runs the command of a watch for an event.
-fn run_command(command: &[OsString], event: &Event, revision: i64) -> Result<(), Failure> {
+fn run_command(command: &[OsString], event: &Event) -> Result<(), Failure> {
     let Some((program, arguments)) = command.split_first() else {
         return Ok(());
     };
@@ -423,7 +423,7 @@ fn run_command(command: &[OsString], event: &Event, revision: i64) -> Result<(),
     child
         .args(arguments)
         .stdin(std::process::Stdio::null())
-        .env("ETCD_WATCH_REVISION", revision.to_string())
+        .env("ETCD_WATCH_REVISION", kv.mod_revision.to_string())
         .env(
             "ETCD_WATCH_EVENT_TYPE",
             quote(event.r#type().as_str_name().as_bytes()),
@@ -452,8 +452,8 @@ pub(super) fn exit_text(status: ExitStatus) -> String {
 }
 
 /// The reason why a process could not be started, in Go's words.
-pub(super) fn start_text(program: &OsString, error: &io::Error) -> String {
-    let program = quote(&program.clone().into_vec());
+pub(super) fn start_text(program: &OsStr, error: &io::Error) -> String {
+    let program = quote(program.as_encoded_bytes());
     match error.kind() == io::ErrorKind::NotFound {
         true => format!("exec: {program}: executable file not found in $PATH"),
         false => format!("exec: {program}: {error}"),

@@ -67,6 +67,15 @@ impl Printer {
     ///
     /// If the format does not exist for this answer, or standard output cannot be written to.
     pub(super) fn print(&self, report: &dyn Report) -> Result<(), Failure> {
+        Ok(output::print(&self.render(report)?)?)
+    }
+
+    /// Like [`Self::print`], but ends the command if nobody reads the answers any more.
+    pub(super) fn stream(&self, report: &dyn Report) -> Result<(), Failure> {
+        Ok(output::stream(&self.render(report)?)?)
+    }
+
+    fn render(&self, report: &dyn Report) -> Result<Vec<u8>, Failure> {
         let mut text = Text::new(self.hex);
         match self.format {
             Format::Simple => report.simple(&mut text),
@@ -78,7 +87,7 @@ impl Printer {
                 text.raw(table.draw().as_bytes());
             }
         }
-        Ok(output::print_bytes(&text.into_bytes())?)
+        Ok(text.into_bytes())
     }
 
     /// Refuses `--write-out=table`. Commands without a table call this before they send anything.

@@ -63,7 +63,8 @@ pub enum ListConflict {
     /// The change promotes a member of the inactive site.
     #[error(
         "member {name:?} is a standby and cannot be promoted individually. To move the votes to its site, run \
-         `quorate recover --switchover {name}` (in a library application, use `quorate::recovery`)"
+         `quorate recover --switchover {}` (in a library application, use `quorate::recovery`)",
+        crate::shell::shell_word(name)
     )]
     Standby {
         /// The name of the standby.

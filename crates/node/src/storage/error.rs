@@ -86,8 +86,8 @@ pub enum StorageError {
     #[error(
         "{directory} appears to be an etcd data directory (member/wal, member/snap), which Quorate cannot \
          open. To migrate, stop all writes to etcd, run `etcdctl snapshot save backup.db` while etcd is \
-         running, and create a new data directory with `quorate snapshot restore` (see \
-         `quorate docs migration`)"
+         running, and create a new data directory with `quorate snapshot restore backup.db \
+         --bump-revision 0` (see `quorate docs migration`)"
     )]
     EtcdData {
         /// The data directory path.

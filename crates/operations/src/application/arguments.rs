@@ -134,10 +134,13 @@ pub(super) struct BackupFlags {
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum SnapshotAction {
-    /// Save a snapshot file of the running or stopped member, which `recover --keep FILE` restores
+    /// Save a snapshot file with every acknowledged write, which `recover --keep FILE` restores
     Save {
         /// Path of the file. The member's user must be able to write to its directory
         file: PathBuf,
+        /// If the member is stopped, save its data although that may lack the cluster's latest writes
+        #[arg(long)]
+        allow_stale: bool,
         #[command(flatten)]
         member: MemberFlags,
     },

@@ -9,8 +9,9 @@ use crate::recover::Program;
 use crate::status::{Deadline, Local};
 use crate::terminal::{output, show_warnings};
 use crate::{backup, recover, status};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use quorate::archive::ArchiveConfig;
+use quorate::backup::{Destination, Entries, Freshness};
 use quorate::config::Start;
 use quorate::storage::identity;
 use quorate::{Machine, Replica};
@@ -69,8 +70,17 @@ async fn operate<M: Machine>(application: &Application<M>, operation: Operation)
         Operation::Backup(BackupAction::Verify { backup, limits }) => {
             backup::verify(&open_backup(application, &backup)?, &limits, backup.output).await?;
         }
-        Operation::Snapshot(SnapshotAction::Save { file, member }) => {
-            save_snapshot(&find(&member)?, &file).await?
+        Operation::Snapshot(SnapshotAction::Save {
+            file,
+            allow_stale,
+            member,
+        }) => {
+            let required = if allow_stale {
+                Freshness::MaybeStale
+            } else {
+                Freshness::Current
+            };
+            save_snapshot(&find(&member)?, &file, required).await?;
         }
         Operation::RetryMigration { member } => run_job(&find(&member)?, Job::RetryMigration).await?,
         Operation::RewindTime { member } => run_job(&find(&member)?, Job::RewindTime).await?,
@@ -131,57 +141,36 @@ fn open_backup<M: Machine>(
     })
 }
 
-async fn save_snapshot<M: Machine>(member: &Member<M>, file: &Path) -> anyhow::Result<()> {
+async fn save_snapshot<M: Machine>(
+    member: &Member<M>,
+    file: &Path,
+    required: Freshness,
+) -> anyhow::Result<()> {
     ensure!(
         !member.is_listed_as_witness(),
         "a witness stores no data; run this command on another member's machine"
     );
-    let file = resolve_directory(file)?;
-    ensure!(
-        !file.exists() || (file.is_file() && quorate::backup::verify(&file).is_ok()),
-        "{} exists, and is not an intact snapshot file, so it is not overwritten; choose another path",
-        file.display()
-    );
-    ensure!(
-        !file.starts_with(member.config.data_dir.canonicalize()?),
-        "a snapshot inside the data directory would be lost together with the data; choose another path"
-    );
+    // The member's process has another working directory.
+    let file = std::path::absolute(file)?;
+    Destination::check_outside(&file, &member.config.data_dir)?;
     if quorate::storage::is_locked(&member.config.data_dir) {
         return run_job(member, Job::SaveSnapshot(file)).await;
     }
     ensure!(
-        !file.exists(),
-        "{} is not overwritten, because member {:?} is stopped and may have older data; choose another path",
-        file.display(),
+        required == Freshness::MaybeStale,
+        "member {:?} is stopped, so its data may lack the cluster's latest writes; run this command on a running \
+         member, or pass --allow-stale",
         member.name()
     );
+    // The entries after the recorded commit index may be acknowledged writes.
     let backup = member
         .config
         .machine::<0, M>(member.machine.create())
-        .backup(&file)?;
+        .backup_with(Entries::All, &file)?;
     output::print(&format!(
         "{}\nThe member is stopped, so the snapshot may lack the cluster's latest writes.\n",
         saved(&file, &backup)
     ))
-}
-
-/// Returns the absolute path of `file`, without `..` or symbolic links in its directory.
-fn resolve_directory(file: &Path) -> anyhow::Result<PathBuf> {
-    let file = std::path::absolute(file)?;
-    // `file_name` ignores a trailing slash.
-    let name = file
-        .file_name()
-        .filter(|_| !file.as_os_str().as_encoded_bytes().ends_with(b"/"));
-    let (Some(directory), Some(name)) = (file.parent(), name) else {
-        bail!(
-            "{} is a directory; pass the path of the snapshot file",
-            file.display()
-        );
-    };
-    let directory = directory
-        .canonicalize()
-        .with_context(|| format!("cannot save a snapshot in {}", directory.display()))?;
-    Ok(directory.join(name))
 }
 
 async fn run_job<M: Machine>(member: &Member<M>, job: Job) -> anyhow::Result<()> {

@@ -13,7 +13,7 @@ pub use member::Member;
 use crate::Invocation;
 use crate::cluster_file::ClusterFile;
 use crate::terminal::describe;
-use crate::terminal::output::{self, StdoutClosed};
+use crate::terminal::output;
 use anyhow::Context;
 use arguments::Action;
 use quorate::archive::ArchiveConfig;
@@ -122,9 +122,6 @@ impl<M: Machine> Application<M> {
             Action::Operate(operation) => commands::run(self.clone(), operation).await,
         };
         result.unwrap_or_else(|error| {
-            if error.is::<StdoutClosed>() {
-                return ExitCode::SUCCESS;
-            }
             let invocation = Invocation {
                 program: self.name.clone(),
                 member_flags: Vec::new(),

@@ -8,9 +8,8 @@ use anyhow::anyhow;
 use quorate::Machine;
 use quorate::archive::{ArchiveConfig, Goal, Point};
 use quorate::backup::BackupError;
-use quorate::config::ClusterId;
 use quorate::managed::Rebuilder;
-use quorate::recovery::{Data, ExecuteOptions, LocalMember, LogSummary, Survey};
+use quorate::recovery::{Data, ExecuteOptions, LocalMember, Survey};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
@@ -33,17 +32,7 @@ impl<M: Machine> Program for Member<M> {
     }
 
     fn describe_file(&self, path: &Path) -> anyhow::Result<Data> {
-        let backup = quorate::backup::verify(path)?;
-        let mut data = Data::default();
-        data.revision = Some(backup.last.index.0);
-        data.required_bytes = backup.bytes;
-        data.log = Some(LogSummary {
-            cluster: ClusterId(backup.cluster),
-            last: backup.last,
-            committed: backup.last.index,
-            term_starts: Vec::new(),
-        });
-        Ok(data)
+        Ok(quorate::backup::verify(path)?.describe())
     }
 
     fn revision_in(&self, _: &Path, data: &Data) -> Option<u64> {

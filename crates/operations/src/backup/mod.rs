@@ -7,15 +7,15 @@ use crate::terminal::{Output, output, watch};
 use anyhow::{Context, ensure};
 use quorate::archive::{Archive, ArchiveConfig, ArchiveError, Damage, Survey, rfc3339};
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 // The flags of `backup verify`. A doc comment would replace the command's description.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Limits {
     /// Fail if the backup was last confirmed up to date more than this duration ago. An idle cluster confirms
     /// its backup every 40s
-    #[arg(long, value_name = "DURATION", value_parser = parse_age)]
-    max_age: Option<Duration>,
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_age)]
+    max_age: Duration,
 }
 
 /// Prints the ranges that can be restored.
@@ -26,6 +26,8 @@ pub async fn list(archive: &ArchiveConfig, format: Output) -> anyhow::Result<()>
 /// Reads every object, and prints the ranges that can be restored. Fails if the backup is corrupt or too old.
 pub async fn verify(archive: &ArchiveConfig, limits: &Limits, format: Output) -> anyhow::Result<()> {
     let verify = |archive: &Archive| archive.verify(&mut watch(&AtomicBool::new(false)));
+    // Reading a large backup takes longer than its permitted age.
+    let started = SystemTime::now();
     let survey = show(archive, verify, format).await?;
     ensure!(
         survey.damage.is_empty() || !survey.damage.iter().all(Damage::is_key_mismatch),
@@ -47,11 +49,14 @@ pub async fn verify(archive: &ArchiveConfig, limits: &Limits, format: Output) ->
                  (timeline) directories"
     );
     ensure!(
-        limits
-            .max_age
-            .is_none_or(|most| until.elapsed().unwrap_or_default() <= most),
-        "the backup is older than --max-age (last confirmed up to date at {}); check that the \
-                 cluster is running and healthy",
+        started.duration_since(until).unwrap_or_default() <= limits.max_age,
+        "the backup is older than --max-age (last confirmed up to date at {}); check that the cluster is \
+         running and healthy, or raise --max-age if the cluster is meant to be stopped",
+        rfc3339(until)
+    );
+    ensure!(
+        until.duration_since(SystemTime::now()).unwrap_or_default() <= limits.max_age,
+        "the age of the backup is unknown, because it is dated {}; correct the clock of this machine or of the members",
         rfc3339(until)
     );
     if format == Output::Text {

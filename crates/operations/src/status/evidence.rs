@@ -22,6 +22,11 @@ pub struct Evidence {
     pub selected_by: &'static str,
     /// The views of the members that run a node.
     pub views: Vec<View>,
+    /// True if every member was asked for its view through the client port of another, so that a member without a view
+    /// has failed to answer.
+    pub was_relayed: bool,
+    /// The client endpoints that gave no view, each with the reason.
+    pub failed_endpoints: Vec<(String, String)>,
     /// The reports of all processes and of a stopped local member. Empty if the client port was used.
     pub survey: Survey,
     /// The member on whose behalf the peers were asked.

@@ -86,7 +86,9 @@ fn describe(evidence: &Evidence, name: &str) -> Member {
     let replication = seen.and_then(|(view, member)| view.replication.get(&member.id));
     let report = evidence.survey.reports.get(name);
 
-    let state = if own_view.is_none() && unreachable_reason(evidence, name).is_some() {
+    // The other members take seconds to notice a failure, so their opinion does not outweigh a failed request.
+    let was_asked_in_vain = evidence.was_relayed || unreachable_reason(evidence, name).is_some();
+    let state = if own_view.is_none() && was_asked_in_vain {
         UNREACHABLE
     } else {
         report

@@ -51,7 +51,7 @@ pub fn print(mut evidence: Evidence, options: &Options) -> anyhow::Result<ExitCo
         Output::Text => text::render(&report),
         Output::Json => format!("{}\n", serde_json::to_string_pretty(&report)?),
     };
-    output::print_if_read(&evidence.invocation.reword(&text))?;
+    output::print(&evidence.invocation.reword(&text))?;
     let exit_code = report.state.exit_code();
     if let Some(path) = &options.bundle {
         write_as_operator(|| bundle::save(path, report, &evidence))

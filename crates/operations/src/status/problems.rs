@@ -70,6 +70,9 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
         }
     }
     problems.extend(service_problem(evidence));
+    if problems.is_empty() && evidence.views.iter().any(View::accepts_writes) {
+        problems = unconfirmed_members(evidence, members);
+    }
 
     // The survey sees more than any one member does, so its diagnosis replaces theirs.
     let diagnosis = Some(&evidence.survey)
@@ -114,6 +117,33 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
     problems.sort_by_key(|problem| !problem.is_any_of(&[Cause::SplitBrain]));
     merge_symptoms(&mut problems, members);
     problems
+}
+
+/// Returns what this command has seen go wrong before any member has reported it.
+fn unconfirmed_members(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
+    let lagging = evidence.views.iter().filter(|view| !view.has_quorum).map(|view| {
+        let name = view.name().unwrap_or_default();
+        let text = format!("member {name:?} could not confirm that it has the latest writes");
+        Problem::new(Cause::Behind, Some(name), text)
+    });
+    // If every member has answered, the endpoint is left over from a removed member.
+    let has_answered = |member: &Member| {
+        evidence
+            .views
+            .iter()
+            .any(|view| view.name() == Some(&member.name))
+    };
+    let is_complete = members.iter().all(has_answered);
+    let failed = evidence.failed_endpoints.iter().filter(|_| !is_complete);
+    let failed = failed.map(|(endpoint, reason)| {
+        let text = format!("endpoint {endpoint} is unreachable: {reason}");
+        Problem::new(
+            Cause::Down,
+            None,
+            quorate_tls::without_secrets(&text).into_owned(),
+        )
+    });
+    failed.chain(lagging).collect()
 }
 
 /// True if a recovery may restore a backup or a file, which the local member cannot do because it is a witness.

@@ -331,6 +331,30 @@ mod tests {
     }
 
     #[test]
+    fn remote_status_is_healthy_only_as_far_as_it_has_checked() {
+        let views = |ids: &[&str]| Vec::from_iter(ids.iter().map(|id| view(id, &json!([]))));
+        let state = |views, was_relayed, failed: &[&str]| {
+            let failed = failed.iter().map(|it| (it.to_string(), "refused".to_owned()));
+            let evidence = Evidence {
+                views,
+                was_relayed,
+                failed_endpoints: failed.collect(),
+                ..Evidence::default()
+            };
+            Report::new(&evidence).state
+        };
+        assert_eq!(
+            state(views(&["a", "b", "c"]), true, &["removed:2379"]),
+            State::Healthy
+        );
+        assert_eq!(state(views(&["a", "b"]), true, &[]), State::Degraded);
+        assert_eq!(state(views(&["a", "b"]), false, &["c:2379"]), State::Degraded);
+        let mut with_restarted = views(&["a", "b", "c"]);
+        with_restarted[2].has_quorum = false;
+        assert_eq!(state(with_restarted, true, &[]), State::Degraded);
+    }
+
+    #[test]
     fn partitioned_member_is_believed_only_about_itself() {
         let findings = json!([{"cause": "no_majority"}, {"cause": "silent", "member": "a"}, {"cause": "link_cut", "member": "c"}]);
         let views = vec![view("a", &json!([])), view("c", &findings)];

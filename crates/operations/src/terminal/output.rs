@@ -1,7 +1,7 @@
 //! Printing to standard output and standard error.
 //!
-//! - A reader that has seen enough, such as `head`, closes its end of the pipe. That ends the command
-//!   quietly, and is not an error.
+//! - A reader that has seen enough, such as `head`, closes its end of the pipe. The command still finishes its work and
+//!   exits with its verdict. Only an endless stream of output ends there.
 //! - Printing never panics, whatever became of the standard streams.
 //! - An error may quote what was typed. Keys and passwords in it are hidden.
 
@@ -25,37 +25,25 @@ impl fmt::Display for StdoutClosed {
 
 impl std::error::Error for StdoutClosed {}
 
-/// Writes to standard output and flushes it, even if it is a file or a pipe.
-///
-/// # Errors
-///
-/// [`StdoutClosed`] if its reader has gone, else why it cannot be written to.
-pub fn print(text: &str) -> anyhow::Result<()> {
-    write_to(&mut io::stdout().lock(), text.as_bytes())
-}
-
-/// Like [`print()`], for bytes.
-///
-/// # Errors
-///
-/// As [`print()`].
-pub fn print_bytes(bytes: &[u8]) -> anyhow::Result<()> {
-    write_to(&mut io::stdout().lock(), bytes)
-}
-
-/// Like [`print()`], for output that is not the purpose of the process: it goes on if the reader has gone.
+/// Writes to standard output and flushes it. The text is discarded if the reader has gone.
 ///
 /// # Errors
 ///
 /// If standard output cannot be written to for another reason.
-pub fn print_if_read(text: &str) -> anyhow::Result<()> {
-    print(text).or_else(|error| {
-        if error.is::<StdoutClosed>() {
-            Ok(())
-        } else {
-            Err(error)
-        }
-    })
+pub fn print(text: &(impl AsRef<[u8]> + ?Sized)) -> anyhow::Result<()> {
+    match stream(text.as_ref()) {
+        Err(error) if error.is::<StdoutClosed>() => Ok(()),
+        printed => printed,
+    }
+}
+
+/// Like [`print()`], for a command that runs only to keep printing.
+///
+/// # Errors
+///
+/// [`StdoutClosed`] if the reader has gone, and otherwise as [`print()`].
+pub fn stream(bytes: &[u8]) -> anyhow::Result<()> {
+    write_to(&mut io::stdout().lock(), bytes)
 }
 
 /// Calls `print` in a thread, and waits for a second at most: it may hang at a pipe that nobody reads.
@@ -83,16 +71,7 @@ pub fn print_to_stderr(line: &str) {
     let _ = writeln!(io::stderr(), "{}", without_secrets(line));
 }
 
-/// Quotes `text` as one word of a shell command, if it needs quoting.
-#[must_use]
-pub fn shell_word(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/.:,_-".contains(&byte);
-    if !text.is_empty() && text.bytes().all(is_plain) {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
-}
+pub use quorate::shell_word;
 
 /// A number of bytes for people, as etcd's tools round it.
 pub fn size(bytes: u64) -> String {

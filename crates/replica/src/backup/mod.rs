@@ -18,6 +18,7 @@
 //! Backup files are checksummed, carry a format version and are readable only by their owner. A backup is
 //! written to a temporary file, which is renamed after it is complete and synced to disk.
 
+mod destination;
 mod file;
 mod import;
 mod install;
@@ -31,6 +32,7 @@ mod stopped;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_node::recovery::{Data, LogSummary};
 use quorate_raft::EntryId;
 
 #[allow(deprecated)]
@@ -43,6 +45,7 @@ pub(crate) use restore::Succession;
 pub use restore::verify;
 #[doc(hidden)]
 pub use {
+    destination::{Destination, Freshness},
     install::Restoration,
     quorate_node::replay::Replay,
     restore::{copy_records, with_image},
@@ -50,6 +53,7 @@ pub use {
     stopped::{Rebuild, Stopped, Unreadable},
 };
 
+use crate::config::ClusterId;
 use crate::error::{ReadError, StartError};
 
 /// Metadata about a backup.
@@ -84,7 +88,7 @@ pub enum BackupError {
         /// The underlying error.
         source: io::Error,
     },
-    /// The file is not a backup, is corrupt, or uses a newer format version.
+    /// The file is not a backup, is corrupt, uses a newer format version, or must not be overwritten.
     #[error("{}: {problem}", path.display())]
     Invalid {
         /// The path to the backup file.
@@ -119,6 +123,22 @@ pub enum BackupError {
 }
 
 impl Backup {
+    /// Describes the backup for a comparison with other copies of the data.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn describe(&self) -> Data {
+        let mut data = Data::default();
+        data.revision = Some(self.last.index.0);
+        data.required_bytes = self.bytes;
+        data.log = Some(LogSummary {
+            cluster: ClusterId(self.cluster),
+            last: self.last,
+            committed: self.last.index,
+            term_starts: Vec::new(),
+        });
+        data
+    }
+
     fn of(header: file::Header, bytes: u64) -> Self {
         Self {
             cluster: header.cluster.0,

@@ -5,11 +5,13 @@
 use std::path::Path;
 
 use quorate_node::embedded_store::claim;
+use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::{Index, Payload};
 
 use super::file::Header;
 use super::restore::chunks_of;
-use super::{Backup, BackupError, Replay, Stopped, Unreadable, save};
+use super::save::BackupFile;
+use super::{Backup, BackupError, Destination, Freshness, Replay, Stopped, Unreadable};
 use crate::config::ClusterId;
 use crate::machine::Machine;
 use crate::sessions::Command;
@@ -37,7 +39,8 @@ impl<M: Machine> Setup<M> {
     ///
     /// # Errors
     /// Returns an error if the data directory is in use, is corrupt or was written by a different kind of
-    /// state machine, or if the backup file cannot be written.
+    /// state machine, or if the backup file cannot be written. A stopped node may lack the latest writes, so an
+    /// existing file is never replaced.
     pub fn backup(self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
         self.backup_with(Entries::Committed, file)
     }
@@ -52,6 +55,8 @@ impl<M: Machine> Setup<M> {
         let mut machine = self.config.for_replay(self.machine);
         let failed = |problem: &dyn std::fmt::Display| BackupError::directory(path, problem);
         let directory = open(path)?;
+        Destination::check_outside(file.as_ref(), path)?;
+        let output = BackupFile::create(file.as_ref(), Freshness::MaybeStale, Ancestry::default())?;
         let copy = store::open_copy(&mut machine, path, file.as_ref());
         let _copy = copy.map_err(|error| {
             failed(&format!(
@@ -67,7 +72,7 @@ impl<M: Machine> Setup<M> {
             left_out: directory
                 .last_after(last)
                 .map_or(0, |end| end.index.0 - last.index.0),
-            ..save::write(file.as_ref(), header, segments.as_ref(), chunks, &failed)?
+            ..output.write(header, segments.as_ref(), chunks, &failed)?
         })
     }
 }

@@ -1,19 +1,18 @@
 //! Writes the file of a backup, and takes its state from a running node.
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::{EntryId, Index};
 use quorate_segments::{Position, Segments};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::file::{Block, Header, Writer};
-use super::{Backup, BackupError};
+use super::{Backup, BackupError, Destination, Freshness, verify};
 use crate::driver::{DriverInput, Failure};
 use crate::error::ReadError;
 use crate::machine::Machine;
@@ -25,20 +24,24 @@ impl<M: Machine> Replica<M> {
     /// Saves a backup to `file` that includes every command acknowledged before this call. You can back up
     /// any member except a witness, and the member continues to serve requests during the backup.
     ///
-    /// The node takes a snapshot and copies it to the file. An existing file is replaced only after the new
-    /// backup is complete and synced to disk. Use [`Config::restore`](crate::Config::restore) to create a new
+    /// The node takes a snapshot and copies it to the file. An earlier backup of this cluster is replaced once
+    /// the new backup is complete and synced to disk. Use [`Config::restore`](crate::Config::restore) to create a new
     /// cluster from the backup.
     ///
     /// # Errors
-    /// Returns an error if a quorum cannot be reached before the request times out, or if the snapshot or
-    /// backup file cannot be written.
+    /// Returns an error if a quorum cannot be reached before the request times out, if `file` has other
+    /// contents or a newer backup, or if the snapshot or backup file cannot be written.
     pub async fn backup(&self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
         let path = file.as_ref().to_owned();
         let index = self.read_index().await.map_err(BackupError::NotCurrent)?;
         let (last, snapshot) = self.snapshot_from(index).await?;
         let cluster = self.shared.cluster;
         let kind = self.shared.kind.clone();
+        let directory = self.shared.directory.clone();
         let copy = move || {
+            // Without its ancestry, a recovered cluster merely refuses to replace the backups of its predecessor.
+            let ancestry = directory.and_then(|directory| Ancestry::read(directory.as_ref()).ok());
+            let file = BackupFile::create(&path, Freshness::Current, ancestry.unwrap_or_default())?;
             let header = Header {
                 cluster,
                 last,
@@ -46,7 +49,7 @@ impl<M: Machine> Replica<M> {
                 kind,
             };
             let chunks = (0..snapshot.chunks()).map(|number| snapshot.chunk(number));
-            write(&path, header, snapshot.segments(), chunks, &failed)
+            file.write(header, snapshot.segments(), chunks, &failed)
         };
         match tokio::task::spawn_blocking(copy).await {
             Ok(saved) => saved,
@@ -117,68 +120,48 @@ fn failed(error: &dyn std::fmt::Display) -> BackupError {
     BackupError::Snapshot(error.to_string())
 }
 
-/// Writes a state to `path`. `unreadable` makes the error for a part of the state that cannot be read.
-pub(super) fn write(
-    path: &Path,
-    header: Header,
-    segments: Option<&Segments>,
-    chunks: impl Iterator<Item = io::Result<Bytes>>,
-    unreadable: &dyn Fn(&dyn std::fmt::Display) -> BackupError,
-) -> Result<Backup, BackupError> {
-    let failed = |error| BackupError::file(path, error);
-    let records = segments.map(|segments| segments.from(Position::START));
-    let records = records.transpose().map_err(|error| unreadable(&error))?;
-    let unfinished = Unfinished::beside(path).map_err(failed)?;
-    let mut writer = Writer::begin(BufWriter::new(&unfinished.file), &header).map_err(failed)?;
-    for (position, record) in records.into_iter().flatten() {
-        let record = record.map_err(|error| unreadable(&error))?;
-        writer.write(&Block::Record(position, record)).map_err(failed)?;
-    }
-    for chunk in chunks {
-        let chunk = chunk.map_err(|error| unreadable(&error))?;
-        writer.write(&Block::Chunk(chunk)).map_err(failed)?;
-    }
-    let bytes = writer.finish().map_err(failed)?;
-    unfinished.rename(path).map_err(failed)?;
-    Ok(Backup::of(header, bytes))
+/// A backup file that has yet to be written.
+pub(super) struct BackupFile {
+    destination: Destination,
+    /// The ancestry of the cluster that is backed up.
+    ancestry: Ancestry,
 }
 
-/// A file under a temporary name, which is removed when this is dropped.
-struct Unfinished {
-    file: File,
-    path: PathBuf,
-}
+impl BackupFile {
+    pub(super) fn create(path: &Path, freshness: Freshness, ancestry: Ancestry) -> Result<Self, BackupError> {
+        let describe = |existing: &Path| Some(verify(existing).ok()?.describe());
+        Ok(Self {
+            destination: Destination::create(path, freshness, describe)?,
+            ancestry,
+        })
+    }
 
-impl Unfinished {
-    fn beside(path: &Path) -> io::Result<Self> {
-        // A rename would replace a device or a pipe with the backup.
-        if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
-            return Err(io::Error::other(
-                "not a regular file; specify a file path for the backup",
-            ));
+    /// Writes a state. `unreadable` makes the error for a part of the state that cannot be read.
+    pub(super) fn write(
+        self,
+        header: Header,
+        segments: Option<&Segments>,
+        chunks: impl Iterator<Item = io::Result<Bytes>>,
+        unreadable: &dyn Fn(&dyn std::fmt::Display) -> BackupError,
+    ) -> Result<Backup, BackupError> {
+        let failed = |error| BackupError::file(self.destination.temporary_path(), error);
+        let records = segments.map(|segments| segments.from(Position::START));
+        let records = records.transpose().map_err(|error| unreadable(&error))?;
+        let mut writer = Writer::begin(BufWriter::new(self.destination.file()), &header).map_err(failed)?;
+        for (position, record) in records.into_iter().flatten() {
+            let record = record.map_err(|error| unreadable(&error))?;
+            writer.write(&Block::Record(position, record)).map_err(failed)?;
         }
-        let random = getrandom::u32().map_err(io::Error::other)?;
-        let path = path.with_added_extension(format!("{random:08x}.tmp"));
-        let file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&path)?;
-        Ok(Self { file, path })
-    }
+        for chunk in chunks {
+            let chunk = chunk.map_err(|error| unreadable(&error))?;
+            writer.write(&Block::Chunk(chunk)).map_err(failed)?;
+        }
 
-    fn rename(self, to: &Path) -> io::Result<()> {
-        self.file.sync_all()?;
-        fs::rename(&self.path, to)?;
-        let directory = to.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
-    }
-}
-
-impl Drop for Unfinished {
-    fn drop(&mut self) {
-        // After the rename there is nothing to remove.
-        let _ = fs::remove_file(&self.path);
+        let backup = Backup::of(header, writer.finish().map_err(failed)?);
+        let mut saved = backup.describe();
+        saved.ancestry = self.ancestry;
+        self.destination.finish(&saved)?;
+        Ok(backup)
     }
 }
 

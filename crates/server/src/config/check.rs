@@ -7,6 +7,7 @@ use super::ServerConfig;
 use super::cluster::{ClusterState, InitialCluster};
 use super::error::ConfigError;
 use super::identity::Identity;
+use super::text::{check_printable, check_verbatim};
 use crate::background::compaction::AutoCompaction;
 use crate::connection::security;
 use crate::url::{Url, UrlError};
@@ -15,6 +16,7 @@ impl ServerConfig {
     /// Checks the configuration and computes the ids of the member and its peers. If the data directory
     /// already has an identity, the settings about the initial cluster are ignored and not checked.
     pub fn check(&self) -> Result<Identity, ConfigError> {
+        check_printable("--name", &self.name)?;
         self.check_urls()?;
         self.check_numbers()?;
         if self.is_first_start() {
@@ -101,6 +103,13 @@ impl ServerConfig {
     fn check_cluster(&self) -> Result<(), ConfigError> {
         if self.name.is_empty() {
             return Err(ConfigError::NoName);
+        }
+        // Data that an earlier release has stored under such a name or path still opens, without this check.
+        check_verbatim("--name", &self.name)?;
+        check_verbatim("--data-dir", &self.data_dir.to_string_lossy())?;
+        check_verbatim("--initial-cluster-token", &self.initial_cluster_token)?;
+        for (name, _) in self.initial_cluster.iter() {
+            check_printable("--initial-cluster", name)?;
         }
         let listed = self
             .initial_cluster

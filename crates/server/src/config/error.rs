@@ -21,6 +21,19 @@ pub enum ConfigError {
     /// The name is empty.
     #[error("member name is empty; set --name")]
     NoName,
+    /// A name or path was not passed on as its author meant it.
+    #[error(
+        "{setting} {value:?} {problem}; correct the flag, its variable ETCD_{} or the configuration file",
+        setting.trim_start_matches('-').replace('-', "_").to_uppercase()
+    )]
+    Mangled {
+        /// The flag.
+        setting: &'static str,
+        /// Its value.
+        value: String,
+        /// The mistake.
+        problem: &'static str,
+    },
     /// A part of `--initial-cluster` is not `name=URL`.
     #[error("--initial-cluster: {0:?} must have the form name=http://host:port")]
     ClusterForm(String),

@@ -14,6 +14,7 @@ mod limits;
 mod secret;
 #[cfg(test)]
 mod tests;
+mod text;
 
 pub use cluster::{ClusterState, InitialCluster, LearnerPromotion};
 pub use error::ConfigError;

@@ -7,7 +7,7 @@ use quorate_backup::{Archived, Origin};
 use quorate_kv::RevisionBump;
 
 use super::{
-    AccessRule, RestoreError, Restored, Salt, Staging, StoredKeyspace, ancestry_after, begin_cluster,
+    AccessRule, RestoreError, Restored, Salt, Staging, StoredKeyspace, ancestry_after, begin_cluster, bump,
     conclude, stage,
 };
 use crate::config::ServerConfig;
@@ -143,9 +143,7 @@ impl ArchiveRestore {
             },
         };
 
-        // Whole multiples give all members the same result, even if the old cluster writes between their restores.
-        let needed = ahead.saturating_add(step.by / 2).max(1);
-        let mut by = needed.checked_next_multiple_of(step.by).unwrap_or(step.by);
+        let mut by = bump::multiple_beyond(ahead, step.by);
 
         let is_single_member = self.member.initial_cluster.iter().count() < 2;
         if self.bump == Bump::BeyondClients && is_single_member {

@@ -6,20 +6,25 @@
 
 mod access;
 mod archived;
+mod bump;
 mod salt;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
 
 use bytes::Bytes;
+use quorate::archive::{ArchiveConfig, ArchiveError, Scratch, Watch};
 use quorate::backup::{Restoration, Staging, refuse_unless_empty};
 use quorate::segments::Segments;
 use quorate::storage::ancestry::Ancestry;
 use quorate::storage::predecessor::Predecessor;
 use quorate::storage::{Beginning, OsDisk, StorageError};
 use quorate::tuning::CHUNK_BYTES;
-use quorate_backup::{Backup, BackupError, HashCheck, OfflineState, Position, import};
+use quorate_backup::{
+    Archived, Backup, BackupError, HashCheck, LatestAccess, OfflineState, Position, import,
+};
 use quorate_kv::{Import, Keyspace, RevisionBump, Storage};
 use thiserror::Error;
 
@@ -69,7 +74,7 @@ pub enum RestoreError {
     Backup(#[from] BackupError),
     /// The continuous backup cannot be read, or does not have what was asked for.
     #[error(transparent)]
-    Archive(#[from] quorate::archive::ArchiveError),
+    Archive(#[from] ArchiveError),
     /// The options are invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -162,6 +167,37 @@ impl CheckedRestore {
         self.access = rule;
     }
 
+    /// The snapshot file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn file(&self) -> &Backup {
+        &self.backup
+    }
+
+    /// Replays a continuous backup on the disk of the new data directory, and returns its newest users and roles.
+    ///
+    /// # Errors
+    /// If the backup cannot be read, or `watch` stops the work.
+    #[doc(hidden)]
+    pub fn latest_access(
+        &self,
+        archive: &ArchiveConfig,
+        watch: &mut Watch<'_>,
+    ) -> Result<LatestAccess, ArchiveError> {
+        let scratch =
+            Scratch::within(&self.staging.path()).map_err(|error| ArchiveError::Local(error.to_string()))?;
+        Archived::latest_access(&archive.open()?, None, &scratch, watch)
+    }
+
+    /// Replaces the requested bump with one that passes every revision that clients can have seen. The cluster is known
+    /// to have reached `highest`.
+    #[doc(hidden)]
+    pub fn bump_beyond_clients(&mut self, highest: u64) {
+        let is_single_member = self.member.initial_cluster.iter().count() < 2;
+        let revision = self.keys.revision().0.unsigned_abs();
+        self.bump = bump::for_file(revision, highest, is_single_member.then(SystemTime::now));
+    }
+
     /// Raises the revision above `revision`, which clients may have seen, in addition to the requested bump.
     pub fn set_revision_floor(&mut self, revision: u64) {
         // The backup's own revision is known only after the import, and exceeding the floor does no harm.
@@ -176,7 +212,14 @@ impl CheckedRestore {
         let backup = &self.backup;
         let salt = Salt::of(backup.digest(), self.bump);
         let staging = self.staging;
-        let salt = if self.is_closed { salt.of_closed() } else { salt };
+        let mut salt = if self.is_closed { salt.of_closed() } else { salt };
+
+        // The users can change between two members' restores. Those members must then refuse each other.
+        let restored_access = backup.access()?;
+        let access = self.access.apply(restored_access.clone());
+        if access != restored_access {
+            salt = salt.with_access(&access);
+        }
 
         // The callback can only return an `io::Error`, so the typed error is kept here.
         let mut refusal = None;
@@ -184,7 +227,6 @@ impl CheckedRestore {
             let imported = import::store(backup, self.keys, self.bump, Storage::new(segments), stop);
             let mut imported =
                 imported.map_err(|error| io::Error::other(refusal.insert(error).to_string()))?;
-            let access = self.access.apply(imported.keyspace.auth().into());
             imported.keyspace.set_access(access);
             if self.is_closed {
                 imported.keyspace.close();

@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate::NodeId;
-use quorate_etcd_api::EtcdError;
+use quorate::backup::Freshness;
 use quorate_etcd_api::etcdserverpb::alarm_request::AlarmAction as Action;
 use quorate_etcd_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_etcd_api::etcdserverpb::maintenance_server::Maintenance as MaintenanceRpc;
 use quorate_etcd_api::etcdserverpb::*;
+use quorate_etcd_api::{ALLOW_STALE, EtcdError, LINEARIZABLE};
 use quorate_kv::{Alarm, AlarmAction, AlarmKind, Caller, Command, MemberId, Response as Applied, Revision};
 use tonic::codegen::BoxStream;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use crate::ETCD_VERSION;
@@ -212,8 +214,18 @@ impl MaintenanceRpc for Maintenance {
 
     async fn snapshot(&self, request: Request<SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {
         let ending = StreamTermination::of(&self.node, request.metadata());
-        let pieces = snapshot::begin(&self.node).await?;
-        Ok(Response::new(Box::pin(ending.end(pieces))))
+        let freshness = if request.metadata().contains_key(ALLOW_STALE) {
+            Freshness::MaybeStale
+        } else {
+            Freshness::Current
+        };
+        let pieces = snapshot::begin(&self.node, freshness).await?;
+        let mut response = Response::<Self::SnapshotStream>::new(Box::pin(ending.end(pieces)));
+        if freshness == Freshness::Current {
+            let value = MetadataValue::from_static("1");
+            response.metadata_mut().insert(LINEARIZABLE, value);
+        }
+        Ok(response)
     }
 
     /// Refuses every version, because there is no older data format. No downgrade is ever in progress; as in

@@ -1,8 +1,9 @@
 //! A backup that is streamed to a client: a database file in etcd's format, followed by the SHA-256 of its
 //! bytes.
 //!
-//! - It contains this member's own state at one moment. Commands are still applied meanwhile, but compacted
-//!   history is kept until the backup has ended.
+//! - It includes every write that was acknowledged before the request, unless the client accepts stale data.
+//! - It contains the state at one moment. Commands are still applied meanwhile, but compacted history is kept until
+//!   the backup has ended.
 //! - It is never stored as a whole, neither in memory nor on disk. Its size must be known before the first
 //!   byte is sent, so the state is read twice: once to compute the size, and once to send it.
 //! - It ends early if the client disconnects or accepts no data for [`TIMEOUT`].
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate::EntryId;
+use quorate::backup::Freshness;
 use quorate::config::ClusterId;
 use quorate::storage::OsDisk;
 use quorate::storage::ancestry::Ancestry;
@@ -35,11 +37,17 @@ type Outlet = mpsc::Sender<Result<SnapshotResponse, Status>>;
 /// Starts a backup. Returns the stream of its parts.
 pub(super) async fn begin(
     node: &Arc<Node>,
+    freshness: Freshness,
 ) -> Result<ReceiverStream<Result<SnapshotResponse, Status>>, Status> {
     if node.is_witness() {
         let problem = "quorate: this member is a witness and has no keys to back up; request the snapshot \
              from another member";
         return Err(Status::failed_precondition(problem));
+    }
+    if freshness == Freshness::Current {
+        node.confirm_current()
+            .await
+            .map_err(|status| not_current(&status))?;
     }
     // The state machine knows only the commands that it has applied itself, not the snapshot that it started from.
     // This status precedes the view, so the view includes whatever the status shows as applied.
@@ -61,6 +69,15 @@ pub(super) async fn begin(
     };
     tokio::task::spawn_blocking(move || making.run());
     Ok(ReceiverStream::new(pieces))
+}
+
+/// etcd's client would retry `Unavailable` on the same member without a time limit, so a backup job would hang.
+fn not_current(cause: &Status) -> Status {
+    Status::failed_precondition(format!(
+        "quorate: cannot confirm that this member has every acknowledged write ({}); use another member, or save \
+         this member's data with `quorate snapshot save --allow-stale`",
+        cause.message()
+    ))
 }
 
 /// A running backup, on a thread that may block.

@@ -141,8 +141,10 @@ async fn certificate_authenticates_gateway_requests_except_from_browsers() {
 
     assert_eq!(put_with("").await.status, 200);
     for header in ["Origin: null\r\n", "Sec-Fetch-Site: cross-site\r\n"] {
-        check_says(put_with(header).await.body, &["user name is empty"]);
+        assert_eq!(put_with(header).await.status, 403);
     }
+    let own_page = put_with("Sec-Fetch-Site: same-origin\r\n").await;
+    check_says(own_page.body, &["user name is empty"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

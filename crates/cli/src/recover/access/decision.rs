@@ -7,17 +7,17 @@
 //! - Certificates from another cluster secret cannot work, so their records are dropped.
 
 use quorate::recovery::Source;
-use quorate_kv::{AccessList, AuthRevision, AuthSwitch, RoleName, UserName};
+use quorate_kv::{AccessList, AuthRevision, AuthStore, AuthSwitch, RoleName, UserName};
 use quorate_tls::CertificateRecord;
 use std::collections::BTreeSet;
 
 /// The users and roles in one source.
 #[derive(Clone)]
-pub(super) struct Version {
-    pub(super) source: Source,
+pub(crate) struct Version {
+    pub(crate) source: Source,
     /// True for a member's data and the cluster's configured backup.
-    pub(super) is_own: bool,
-    pub(super) list: AccessList,
+    pub(crate) is_own: bool,
+    pub(crate) list: AccessList,
 }
 
 /// The users and roles of the new cluster.
@@ -79,6 +79,18 @@ pub(super) fn decide(restored: &Version, known: &[Version], admin: Option<&Certi
         decision.kept = Some(own.source.clone());
     }
     decision
+}
+
+/// Returns the newest users and roles for a `restored` version, or `None` if `other` has no common origin with it.
+pub(crate) fn updated_by(restored: &Version, other: Version) -> Option<AccessList> {
+    other
+        .is_related_to(restored)
+        .then(|| decide(restored, &[other], None).list)
+}
+
+/// Returns the users who hold a certificate that is not revoked.
+pub(crate) fn certificate_holders(list: &AccessList) -> BTreeSet<UserName> {
+    users_with_added_certificates(list, &AccessList::from(&AuthStore::default()))
 }
 
 /// Returns the users whose password, certificates or permissions differ.

@@ -2,7 +2,7 @@
 //!
 //! They become part of the new cluster's first state, so the old ones never work, even if this command is killed.
 
-mod decision;
+pub(crate) mod decision;
 mod reading;
 #[cfg(test)]
 mod tests;
@@ -374,7 +374,7 @@ fn is_covered(source: &Source, known: &[Version], survey: &Survey) -> bool {
     })
 }
 
-fn users(names: &BTreeSet<UserName>) -> String {
+pub(crate) fn users(names: &BTreeSet<UserName>) -> String {
     let noun = if names.len() == 1 { "user" } else { "users" };
     let names = Vec::from_iter(names.iter().map(ToString::to_string));
     format!("{noun} {}", recover::names(&names))

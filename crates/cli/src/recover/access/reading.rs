@@ -89,7 +89,7 @@ async fn of_backup(
             None => backup.read(replay)?,
         };
         ensure!(!stop.load(Ordering::Relaxed), "the recovery was canceled");
-        Ok(latest)
+        Ok((latest.list, latest.corruption))
     })
     .await
 }

@@ -89,6 +89,7 @@ fn file_implies_tls_compaction_and_an_encrypted_backup_also_in_recorded_settings
         assert_eq!(config.cluster_secret(), Some(machine.path.as_path()));
         assert_eq!(join(&config.listen_peer_urls), "https://127.0.0.1:2382");
         assert_eq!(join(&config.listen_client_urls), "https://127.0.0.1:2381");
+        assert_eq!(config.corruption_checks.every, Some(Duration::from_mins(5)));
         assert_eq!(
             config.auto_compaction,
             Some(AutoCompaction::Periodic(Duration::from_secs(24 * 3600)))

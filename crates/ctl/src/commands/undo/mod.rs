@@ -55,6 +55,9 @@ pub(crate) struct Undo {
     /// --to
     #[arg(long, value_name = "NUMBER", requires = "from")]
     lineage: Option<u64>,
+    /// Allow a backup in --from that was written by another cluster
+    #[arg(long, requires = "from")]
+    other_cluster: bool,
     /// Restore only deleted keys, without modifying or deleting existing keys
     #[arg(long)]
     deleted_only: bool,
@@ -94,6 +97,8 @@ pub struct BackupQuery {
     pub key_file: Option<PathBuf>,
     /// The lineage, if one was named.
     pub lineage: Option<u64>,
+    /// The ID of a cluster that must have written a part of the backup.
+    pub cluster: Option<u64>,
     /// The state.
     pub target: Target,
     /// The keys.
@@ -165,13 +170,17 @@ impl Undo {
         let (revisions, past) = match (self.from.clone(), self.to) {
             (Some(url), Some(target)) => {
                 // The cluster is asked first, so that a wrong endpoint or login costs no download.
-                selection.current_revision(&store).await.map_err(failure)?;
+                let first_key = args::Keys::one(selection.range().key);
+                let header = client.range(first_key.request()).await?.header;
                 let key_file = self.backup_key_file.clone();
                 let lineage = self.lineage;
                 let query = BackupQuery {
                     url,
                     key_file,
                     lineage,
+                    cluster: header
+                        .filter(|_| !self.other_cluster)
+                        .map(|header| header.cluster_id),
                     target,
                     selection: selection.clone(),
                 };
@@ -266,7 +275,7 @@ impl Undo {
         if self.yes {
             return Ok(());
         }
-        output::print_if_read("Apply these changes? [y/N] ")?;
+        output::print("Apply these changes? [y/N] ")?;
         match terminal::line()
             .unwrap_or_default()
             .trim()
@@ -301,9 +310,8 @@ fn report(outcome: &Outcome, new_preview: &str) -> Result<(), Failure> {
     }
 }
 
-/// Prints a line. A closed pipe must not end an undo halfway with the exit code of a success.
 fn say(line: &str) -> Result<(), Failure> {
-    Ok(output::print_if_read(&format!("{line}\n"))?)
+    Ok(output::print(&format!("{line}\n"))?)
 }
 
 const SHOWN: usize = 50;
