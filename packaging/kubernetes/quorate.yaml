@@ -170,7 +170,7 @@ metadata:
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
   annotations:
-    quorate/pod-checksum: "cc092b4e0f4977b6114a338875ecc077e898f24d8b9059e983f7449813846a14"
+    quorate/pod-checksum: "3a1e6a764314b5246645f8d97a99b7000c853b6631917b3f76b53d63e8e0ea8a"
 spec:
   replicas: 3
   serviceName: quorate-members
@@ -306,7 +306,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
-  name: quorate-tls-27a5ec3d
+  name: quorate-tls-11bb546c
   namespace: quorate
 spec:
   backoffLimit: 1000000
@@ -356,7 +356,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
-  name: quorate-setup-f542096c
+  name: quorate-setup-3ab840da
   namespace: quorate
 spec:
   backoffLimit: 1000000

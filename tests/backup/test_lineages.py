@@ -174,7 +174,7 @@ def test_diverged_clusters_keep_separate_lineages(scenario: Scenario) -> None:
     """The original cluster resumes after a restored one has replaced it. A restore then requires --lineage."""
     old = scenario.new_cluster()
     (node,) = old.bootstrap("a", *scenario.quick_heartbeats())
-    revision = old.put("old")
+    old.put("old")
     old.wait_for_backup()
     node.freeze()
     new = scenario.new_cluster(old.store)
@@ -183,14 +183,14 @@ def test_diverged_clusters_keep_separate_lineages(scenario: Scenario) -> None:
     new.put("new")
     new.wait_for_backup(lineage=2)
     node.send(signal.SIGCONT)
-    old.put("old again")
+    old_revision = old.put("old again")
     old.wait_for_backup(lineage=3)
-    new.put("new again")
+    new_revision = new.put("new again")
     for cluster in (old, new):
         assert_output(cluster, cluster.wait_for_finding(cluster.listed[0], "backup_shared"), "another cluster")
     assert_restore_fails(old, [], "more than one backup lineage", "lineage 2", "lineage 3", "--lineage")
     assert_command_fails(old, old.command("verify"), "multiple clusters are writing")
-    for lineage, last in ((3, revision + 1), (2, revision + 2)):
+    for lineage, last in ((3, old_revision), (2, new_revision)):
         flags = ["--lineage", str(lineage), "--file", str(scenario.workdir / f"{lineage}.db"), "--output", "json"]
         assert json.loads(old.backup("restore", *flags))["revision"] == last
 
