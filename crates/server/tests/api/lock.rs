@@ -57,15 +57,15 @@ async fn a_lock_is_a_key_of_the_lease_and_free_again_without_it() {
     let again = lock().await;
     assert_eq!(again.key, "l/abc");
     assert_eq!(
-        client.get("l/abc").await.unwrap().create_revision,
-        kv.create_revision,
+        client.get("l/abc").await.unwrap().version,
+        1,
         "its holder has it already"
     );
 
     let unlocked = service.unlock(UnlockRequest { key: locked.key }).await.unwrap();
     assert_eq!(
         unlocked.into_inner().header.unwrap().revision,
-        again.header.unwrap().revision + 1
+        kv.create_revision + 1
     );
     assert!(client.get("l/abc").await.is_none());
 }
@@ -160,31 +160,6 @@ async fn a_waiter_that_goes_away_leaves_the_queue() {
 }
 
 #[tokio::test]
-async fn abandoned_call_does_not_release_the_claim_of_its_retry() {
-    let (cluster, mut client) = Cluster::start_with_leases(1, &[1, 2]).await;
-    let first = wait(&cluster, 0, 1).await.unwrap().unwrap();
-    let abandoned = wait(&cluster, 0, 2);
-    queue(&mut client, &["l/1", "l/2"]).await;
-    let calls = async |series| metric(&cluster, 0, series, &[("grpc_method", "Lock")]).await;
-    let written = client.get("l/2").await.unwrap().mod_revision;
-    let retry = wait(&cluster, 0, 2);
-    eventually("the retry has taken over the claim", async || {
-        cluster.client(0).get("l/2").await.unwrap().mod_revision > written
-    })
-    .await;
-
-    abandoned.abort();
-    eventually("the abandoned call has ended", async || {
-        calls("grpc_server_handled_total").await >= 2.0
-    })
-    .await;
-    client.put("barrier", "").await;
-    unlock(&cluster, &first).await;
-    assert_eq!(retry.await.unwrap().unwrap(), "l/2");
-    queue(&mut client, &["l/2"]).await;
-}
-
-#[tokio::test]
 async fn a_waiter_that_goes_away_at_once_leaves_nothing() {
     let (cluster, mut client) = Cluster::start_with_leases(1, &[1]).await;
     wait(&cluster, 0, 1).await.unwrap().unwrap();
@@ -206,6 +181,26 @@ async fn a_waiter_that_goes_away_at_once_leaves_nothing() {
     // This write is applied after those that the calls have proposed, so the check sees their keys.
     client.put("barrier", "").await;
     queue(&mut client, &["l/1"]).await;
+}
+
+#[tokio::test]
+async fn canceled_call_does_not_release_the_lock_of_its_retry() {
+    let (cluster, mut client) = Cluster::start_with_leases(1, &[1]).await;
+    let calls = async |series| metric(&cluster, 0, series, &[("grpc_method", "Lock")]).await;
+    // The first call is canceled at various points of its progress.
+    for micros in (0..30).map(|step| step * 300) {
+        let mut service = locks(&cluster, 0);
+        let retry = wait(&cluster, 0, 1);
+        let _ = tokio::time::timeout(Duration::from_micros(micros), service.lock(request("l", 1))).await;
+        let key = retry.await.unwrap().unwrap();
+        eventually("the member has ended all calls", async || {
+            calls("grpc_server_handled_total").await == calls("grpc_server_started_total").await
+        })
+        .await;
+        client.put("barrier", "").await;
+        assert!(client.get(&key).await.is_some(), "after {micros} µs");
+        unlock(&cluster, &key).await;
+    }
 }
 
 #[tokio::test]

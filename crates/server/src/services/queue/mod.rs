@@ -6,8 +6,8 @@
 //!   of the key just before its own. etcd's own recipes use the same layout, so their clients can share
 //!   queues with these.
 //! - All reads and writes go through the services for keys and leases, with the rights of the caller.
-//! - A client that disconnects before it learns that it is first loses its claim, unless another call with the same
-//!   lease may have been told so. A client that retries after a timeout makes such calls.
+//! - A client that disconnects while it waits loses its claim. A claim that is first stays until it is released or its
+//!   lease ends, because a retry at another member may have been told that it holds the lock.
 
 mod requests;
 
@@ -25,9 +25,7 @@ use tokio::sync::oneshot;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
-use requests::{
-    claim_key, delete, first_of, found, last_before, op, prefix, prefix_end, was_created_at, was_modified_at,
-};
+use requests::{claim_key, first_of, found, last_before, op, prefix, prefix_end, was_created_at};
 
 use crate::budget::account;
 use crate::node::Node;
@@ -76,11 +74,21 @@ pub(crate) struct Entry {
 
 /// A claim in a queue.
 struct Claim {
-    /// The header of this call's write, which has created the claim or taken it over.
+    /// The header of the response that created or found the claim.
     header: ResponseHeader,
     id: ClaimKey,
+    origin: Origin,
     /// The rank of the first claim at that time.
     first: Revision,
+}
+
+/// The origin of a claim.
+#[derive(Clone, PartialEq, Eq)]
+enum Origin {
+    /// This call created it.
+    Made,
+    /// The lease already had this claim, with this value.
+    Found { value: Bytes },
 }
 
 /// A claim that has become the first in its queue.
@@ -131,7 +139,7 @@ impl Queues {
     /// Enters a queue and waits until the claim is the first. If the lease already has a claim, it is kept
     /// and gets the entry's value.
     ///
-    /// If this future is dropped, the claim is released.
+    /// If this future is dropped, a claim that is still waiting is withdrawn.
     pub(crate) async fn enter(&self, caller: Caller, entry: Entry) -> Result<Turn, QueueError> {
         let (answer, answered) = oneshot::channel();
         // A separate task, so that the claim is also released if the caller leaves while it is being created.
@@ -171,8 +179,11 @@ impl Queues {
 
     /// Deletes a claim if it still exists.
     pub(crate) async fn leave(&self, caller: &Caller, claim: ClaimKey) -> Result<ResponseHeader, Status> {
-        let operation = delete(&claim.key);
-        let txn = self.if_held(caller, claim, operation);
+        let delete = DeleteRangeRequest {
+            key: claim.key.clone(),
+            ..Default::default()
+        };
+        let txn = self.if_held(caller, claim, OpRequest::RequestDeleteRange(delete));
         txn.await?.header.ok_or_else(unexpected)
     }
 
@@ -197,7 +208,7 @@ impl Queues {
         KeyWatcher::start(&self.node, keys, from)
     }
 
-    /// Creates the claim of an entry, or rewrites the existing one. That write keeps an earlier call from releasing it.
+    /// Creates the claim of an entry, or finds the existing one.
     async fn claim(&self, caller: &Caller, entry: &Entry) -> Result<Claim, Status> {
         let key = claim_key(entry);
         let put = PutRequest {
@@ -208,45 +219,57 @@ impl Queues {
         };
         let get = RangeRequest {
             key: key.clone(),
-            keys_only: true,
             ..Default::default()
         };
+        let first = op(OpRequest::RequestRange(first_of(&entry.name)));
         // One transaction, so that the claim and the first of the queue are read at the same revision.
-        let operations = [
-            OpRequest::RequestPut(put),
-            OpRequest::RequestRange(get),
-            OpRequest::RequestRange(first_of(&entry.name)),
-        ];
-        let txn = self.txn(caller, Vec::new(), operations).await?;
+        let txn = TxnRequest {
+            compare: vec![was_created_at(&key, Revision(0))],
+            success: vec![op(OpRequest::RequestPut(put)), first.clone()],
+            failure: vec![op(OpRequest::RequestRange(get)), first],
+        };
+        let txn = self.whole(caller, self.kv.txn(caller.request(txn)).await).await?;
         let header = txn.header.ok_or_else(unexpected)?;
-        let mut keys = txn.responses.into_iter().filter_map(found);
-        let (own, first) = keys.next().zip(keys.next()).ok_or_else(unexpected)?;
+        let mut answers = txn.responses.into_iter();
+        let (own, first) = (answers.next().and_then(found), answers.next().and_then(found));
+        let first = first.ok_or_else(unexpected)?;
+        let (origin, rank) = match own {
+            Some(kv) => (Origin::Found { value: kv.value }, kv.create_revision),
+            None => (Origin::Made, header.revision),
+        };
+        let rank = Revision(rank);
         Ok(Claim {
             header,
-            id: ClaimKey {
-                key,
-                rank: Revision(own.create_revision),
-            },
+            id: ClaimKey { key, rank },
+            origin,
             first: Revision(first.create_revision),
         })
     }
 
-    /// Deletes the claim of a call that has failed, unless another call may have been told that it is the first.
-    ///
-    /// A later call has rewritten the key. An earlier one cannot have had its turn while an older claim exists.
-    async fn abandon(&self, caller: &Caller, name: &[u8], claim: &Claim) -> Result<(), Status> {
-        let written = Revision(claim.header.revision);
-        let mut conditions = vec![was_modified_at(&claim.id.key, written)];
-        let has_earlier_call = written != claim.id.rank;
-        if has_earlier_call {
-            let (_, Some(older)) = self.one(caller, last_before(name, claim.id.rank)).await? else {
-                return Ok(());
+    /// Deletes a claim if it is still waiting. No call can have had its turn while an older claim exists.
+    async fn withdraw(&self, caller: &Caller, name: &[u8], claim: &ClaimKey) -> Result<(), Status> {
+        // Each repetition follows the deletion of an older claim, and no older ones are added.
+        while let (_, Some(older)) = self.one(caller, last_before(name, claim.rank)).await? {
+            let delete = DeleteRangeRequest {
+                key: claim.key.clone(),
+                ..Default::default()
             };
-            conditions.push(was_created_at(&older.key, Revision(older.create_revision)));
+            let if_own = TxnRequest {
+                compare: vec![was_created_at(&claim.key, claim.rank)],
+                success: vec![op(OpRequest::RequestDeleteRange(delete))],
+                failure: Vec::new(),
+            };
+            let if_waiting = TxnRequest {
+                compare: vec![was_created_at(&older.key, Revision(older.create_revision))],
+                success: vec![op(OpRequest::RequestTxn(if_own))],
+                failure: Vec::new(),
+            };
+            let answer = self.kv.txn(caller.request(if_waiting)).await;
+            if self.whole(caller, answer).await?.succeeded {
+                break;
+            }
         }
-        self.txn(caller, conditions, [delete(&claim.id.key)])
-            .await
-            .map(drop)
+        Ok(())
     }
 
     /// Waits until there is no older claim.
@@ -307,19 +330,9 @@ impl Queues {
         claim: ClaimKey,
         then: OpRequest,
     ) -> Result<TxnResponse, Status> {
-        self.txn(caller, vec![was_created_at(&claim.key, claim.rank)], [then])
-            .await
-    }
-
-    async fn txn(
-        &self,
-        caller: &Caller,
-        compare: Vec<Compare>,
-        then: impl IntoIterator<Item = OpRequest>,
-    ) -> Result<TxnResponse, Status> {
         let txn = TxnRequest {
-            compare,
-            success: then.into_iter().map(op).collect(),
+            compare: vec![was_created_at(&claim.key, claim.rank)],
+            success: vec![op(then)],
             failure: Vec::new(),
         };
         self.whole(caller, self.kv.txn(caller.request(txn)).await).await
@@ -349,27 +362,39 @@ async fn enter_for(queues: Queues, caller: Caller, entry: Entry, mut answer: Ans
     };
     let ending = StreamTermination::of(&queues.node, &caller.metadata);
     let turn = tokio::select! {
-        turn = queues.turn(&caller, &entry.name, &claim) => turn,
+        turn = wait(&queues, &caller, &entry, &claim) => turn,
         status = ending.0 => Err(status.into()),
         () = answer.closed() => Err(Status::from(EtcdError::Canceled).into()),
     };
     // After `Lost` there is no claim left to release.
     if matches!(turn, Err(QueueError::Failed(_))) {
-        give_up(&queues, &caller, &entry.name, &claim).await;
+        give_up(&queues, &caller, &entry.name, &claim.id).await;
     }
-    let unheard = answer.send(turn.map(|header| Turn {
-        header,
-        claim: claim.id.clone(),
-    }));
-    // The caller left just as its turn came and does not know of it. Nobody would release the claim before
-    // its lease ends.
-    if let Err(Ok(_)) = unheard {
-        give_up(&queues, &caller, &entry.name, &claim).await;
-    }
+    let claim = claim.id;
+    // The caller may have left.
+    let _ = answer.send(turn.map(|header| Turn { header, claim }));
 }
 
-async fn give_up(queues: &Queues, caller: &Caller, name: &[u8], claim: &Claim) {
-    if let Err(status) = queues.abandon(caller, name, claim).await {
+async fn wait(
+    queues: &Queues,
+    caller: &Caller,
+    entry: &Entry,
+    claim: &Claim,
+) -> Result<ResponseHeader, QueueError> {
+    if let Origin::Found { value } = &claim.origin
+        && *value != entry.value
+    {
+        let value = entry.value.clone();
+        let set = queues.set_value(caller, claim.id.clone(), Some(entry.lease), value);
+        if set.await?.is_none() {
+            return Err(QueueError::Lost);
+        }
+    }
+    queues.turn(caller, &entry.name, claim).await
+}
+
+async fn give_up(queues: &Queues, caller: &Caller, name: &[u8], claim: &ClaimKey) {
+    if let Err(status) = queues.withdraw(caller, name, claim).await {
         tracing::debug!(
             %status,
             "failed to delete an abandoned lock or election key; the key remains until its lease expires"

@@ -5,7 +5,7 @@ use quorate_etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, Targ
 use quorate_etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_etcd_api::etcdserverpb::request_op::Request as OpRequest;
 use quorate_etcd_api::etcdserverpb::response_op::Response as OpAnswer;
-use quorate_etcd_api::etcdserverpb::{Compare, DeleteRangeRequest, RangeRequest, RequestOp, ResponseOp};
+use quorate_etcd_api::etcdserverpb::{Compare, RangeRequest, RequestOp, ResponseOp};
 use quorate_etcd_api::mvccpb::KeyValue;
 use quorate_kv::{LeaseId, Revision};
 
@@ -35,23 +35,6 @@ pub(super) fn was_created_at(key: &Bytes, revision: Revision) -> Compare {
         target_union: Some(TargetUnion::CreateRevision(revision.0)),
         ..Default::default()
     }
-}
-
-/// The condition that a key was last written at this revision.
-pub(super) fn was_modified_at(key: &Bytes, revision: Revision) -> Compare {
-    Compare {
-        target: CompareTarget::Mod.into(),
-        target_union: Some(TargetUnion::ModRevision(revision.0)),
-        ..was_created_at(key, revision)
-    }
-}
-
-/// Deletes a key within a transaction.
-pub(super) fn delete(key: &Bytes) -> OpRequest {
-    OpRequest::RequestDeleteRange(DeleteRangeRequest {
-        key: key.clone(),
-        ..Default::default()
-    })
 }
 
 /// Reads the first claim of a queue.
