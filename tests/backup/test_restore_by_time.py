@@ -192,9 +192,8 @@ def test_time_formats_are_parsed(scenario: Scenario) -> None:
         f"the advice for {utc(second)} is {advice}"
     )
     for member in members:
-        assert (
-            json.loads(cluster.backup("restore", "--time", advice, "--output", "json", *member))["revision"] == revision
-        ), f"--time {advice} does not give the revision {revision}"
+        restored = cluster.backup("restore", "--time", advice, "--bump-revision=0", "--output", "json", *member)
+        assert json.loads(restored)["revision"] == revision, f"--time {advice} does not give the revision {revision}"
     cluster.start_all()
     cluster.settle()
 
