@@ -216,8 +216,11 @@ pub(super) const KNOWN: &[Known<Request, Answer>] = &[
         what: "Quorate accepts bytes only as base64; etcd 3.4 and 3.5 accept an array of numbers as well.",
         versions: &["3.4.", "3.5."],
         covers: |_, etcd, quorate| {
-            let is_array = "invalid type: sequence, expected a base64-encoded string";
-            is_unread(quorate) && quorate.error().ends_with(is_array) && !is_unread_by_etcd(etcd)
+            let is_array = ["key", "range_end", "value", "name"].iter().any(|field| {
+                let refusal = format!("invalid type: sequence, expected a value of the field {field} ");
+                quorate.error().contains(&refusal)
+            });
+            is_unread(quorate) && is_array && !is_unread_by_etcd(etcd)
         },
     },
     Known {
