@@ -4,7 +4,11 @@
 
 quorate=$target/release/quorate
 rig=$target/release/rig
-releases=(5410fcf 8922ebc 172da0d7 0c4710a5 cf3fb8d5 ad03112c)
+# A rolling upgrade starts from the previous release, 0.2.3. Release 0.2.2 needs a full stop.
+previous_release=ad03112c
+too_old_release=cf3fb8d5
+# Release 0.2.0 wrote continuous backups differently.
+first_backup_release=172da0d7
 # The other targets take minutes to build: docs/internals/fuzzing.md.
 fuzz_targets=(peer command wal bbolt snapshot stored store segments lab archive)
 
@@ -13,16 +17,15 @@ fuzz_targets=(peer command wal bbolt snapshot stored store segments lab archive)
 # The Rust sources are formatted.
 step_format() { check "format" cargo fmt --all --check; }
 
-# Clippy finds nothing.
+# Clippy finds nothing, and the Rust code in the README and the library guide compiles.
 step_lints() { check "lints" cargo clippy --workspace --all-targets --features quorate-server/fuzzing --quiet -- -D warnings; }
 
-# The documentation of the crates builds without warnings, and has the public items of the last release unchanged.
+# The documentation of the crates builds without warnings.
 step_rustdoc() {
     # Without a selection, `tools/test-features` would add the items that exist only for tests.
     local packages
     mapfile -t packages < <(awk -F '"' '/^name = / { print "--package=" $2; nextfile }' crates/*/Cargo.toml)
-    check "rustdoc" env RUSTDOCFLAGS='-D warnings --cfg api_check' cargo doc --no-deps --quiet "${packages[@]}" &&
-        check "the public API" tests/released/api.py "$target/doc"
+    check "rustdoc" env RUSTDOCFLAGS='-D warnings' cargo doc --no-deps --quiet "${packages[@]}"
 }
 
 # The links of the manual lead somewhere, and the README repeats its figures.
@@ -88,6 +91,16 @@ builds_without_tls() {
     cargo check --quiet --package quorate --no-default-features || return
     tree=$(cargo tree --package quorate --no-default-features --edges normal --prefix none) || return
     ! grep -E '^(quorate-tls|rustls|ring|rcgen|x509-parser|object_store|zstd)' <<<"$tree"
+}
+
+# The program builds without the feature `laboratory`, and then has neither the simulator nor the laboratory.
+step_no_laboratory() { check "the program without the laboratory" builds_without_laboratory; }
+
+builds_without_laboratory() {
+    local tree
+    cargo check --quiet --package quorate-cli --no-default-features || return
+    tree=$(cargo tree --package quorate-cli --no-default-features --edges normal --prefix none) || return
+    ! grep -E '^quorate-(sim|lab) ' <<<"$tree"
 }
 
 ## Tests in Rust
@@ -239,13 +252,13 @@ step_secure() {
 # All scenarios of secure clusters: etcd's clients, renewal, recovery, and the move from plaintext.
 step_secure_all() {
     needs_node && needs ip:iproute2 curl openssl faketime etcdctl:etcd-client || return
-    step_build_releases && build_release || return
+    needs_release "$previous_release" && build_release || return
     # `scenarios` adds pytest to this environment.
     needs_python "$step" -r tests/e2e/requirements.txt -r tests/e2e/requirements-patroni.txt || return
     cp -r tests/clients/js "$scratch/secure-js" || return
     check "npm installs etcd3" npm install --silent --prefix "$scratch/secure-js" --ignore-scripts || return
     NODE_PATH=$scratch/secure-js/node_modules scenarios "all secure scenarios" 1800 tests/secure -n 4 \
-        --old-quorate="$scratch/${releases[3]}/quorate" --ignore=tests/secure/test_mixed_releases.py
+        --old-quorate="$scratch/$previous_release/quorate" --ignore=tests/secure/test_mixed_releases.py
 }
 
 # The Kubernetes API server connects with issued credentials.
@@ -256,7 +269,7 @@ step_secure_kubernetes() {
 # Scripts and settings that were made for etcd work, or fail with the cure.
 step_habits() { needs curl openssl && build_release && script habits; }
 
-# The recovery procedures of earlier releases still work.
+# The recovery procedures that use only `snapshot`, `backup` and `member` commands work.
 step_recovery() { needs openssl && build_release && script recovery; }
 
 # `quorate status` and `quorate recover` resolve the most common incidents, with TLS and authentication.
@@ -268,11 +281,10 @@ step_application() {
         scenarios "an application's commands" 900 tests/application -n 4 --application="$target/debug/examples/tally"
 }
 
-# All incidents that `quorate status` and `quorate recover` resolve, also next to release 0.2.1.
+# All incidents that `quorate status` and `quorate recover` resolve.
 step_recover_all() {
-    needs openssl etcdctl:etcd-client etcd:etcd-server && step_build_releases && build_release || return
-    scenarios "all recovery scenarios" 1800 tests/recovery -m "not heavy" -n 4 \
-        --old-quorate="$scratch/${releases[3]}/quorate"
+    needs openssl etcdctl:etcd-client etcd:etcd-server && build_release || return
+    scenarios "all recovery scenarios" 1800 tests/recovery -m "not heavy" -n 4
 }
 
 # Five fixed sequences of operations and accidents, one on each kind of deployment.
@@ -284,8 +296,8 @@ step_fresh_sequences() {
     local seed=$(($(fresh_seed) / 100 * 100))
     echo "to repeat this step, run: FRESH_SEED=$seed .ci/run fresh-sequences"
     # An unoptimized application doubles the CPU time of its sequences.
-    step_build_releases && cargo build --quiet --release -p quorate-operations --example tally || return
-    sequences "$seed" 100 "$target/release" --old-quorate="$scratch/${releases[-1]}/quorate"
+    needs_release "$previous_release" && cargo build --quiet --release -p quorate-operations --example tally || return
+    sequences "$seed" 100 "$target/release" --old-quorate="$scratch/$previous_release/quorate"
 }
 
 # sequences FIRST SEEDS BUILD-DIRECTORY [PYTEST-ARGUMENT...]
@@ -300,8 +312,8 @@ sequences() {
 # The commands of the guides work in reading order, including the client examples and an upgrade from the previous release.
 step_guides() {
     needs_namespaces && needs ip:iproute2 curl jq protoc:protobuf-compiler && needs_go_client || return
-    step_build_releases && build_release || return
-    scenarios "the guides" 3600 tests/docs --old-quorate="$scratch/${releases[-1]}/quorate"
+    needs_release "$previous_release" && build_release || return
+    scenarios "the guides" 3600 tests/docs --old-quorate="$scratch/$previous_release/quorate"
 }
 
 # Backups go from etcd to Quorate and back, and so does a running cluster.
@@ -322,14 +334,7 @@ needs_migration() {
 step_migration() {
     needs_migration && needs_go_client || return
     scenarios "live migration" 1800 tests/migration tests/ctl -n 3 --faults=20 --newer-etcd="$newer_etcd"
-    needs_namespaces && step_build_releases && script migration "$scratch/${releases[-1]}"
-}
-
-# `quorate ctl follow` replicates an etcd and another Quorate, finds differences, and cuts over under faults.
-step_follow() {
-    needs etcdctl:etcd-client etcd:etcd-server faketime && build_release || return
-    check "following etcd" timeout 900 tests/follow/follow_trials.py "$quorate" "$(command -v etcd)"
-    check "following Quorate" timeout 900 tests/follow/follow_trials.py "$quorate" "$quorate"
+    needs_namespaces && needs_release "$previous_release" && script migration "$scratch/$previous_release"
 }
 
 # A continuous backup in a folder and in S3 restores any revision, and outlives lost members, dead buckets and mistakes.
@@ -339,15 +344,15 @@ step_continuous_backup() {
     scenarios "continuous backup" 900 tests/backup -m quick -n 36
 }
 
-# All trials of the continuous backup with a folder, S3 and Azure's emulator, and beside release 0.2.0.
+# All trials of the continuous backup with a folder, S3 and Azure's emulator, and with backups of release 0.2.0.
 step_backup_stores() {
     needs_node && needs etcdctl:etcd-client etcd:etcd-server faketime rclone fusermount3:fuse3 || return
     needs openssl ssh-keygen:openssh-client && needs_s3 || return
     local azurite=$target/programs/azurite
     [ -d "$azurite" ] || check "npm installs Azurite" npm install --silent --prefix "$azurite" --ignore-scripts azurite@3.38.0
-    step_build_releases && build_release || return
+    needs_release "$first_backup_release" && build_release || return
     PATH=$PATH:$azurite/node_modules/.bin scenarios "backups in all stores" 1800 tests/backup -m "not heavy" -n 16 \
-        --old-quorate="$scratch/${releases[2]}/quorate"
+        --old-quorate="$scratch/$first_backup_release/quorate"
 }
 
 needs_s3() { have weed || needs_conda seaweedfs=4.18; }
@@ -480,16 +485,13 @@ step_released_data() {
         check "SQLite stores of earlier releases" timeout 600 tests/released/sqlite_store.py "$target/debug/examples/notes"
 }
 
-# Programs that were written against earlier releases compile.
-step_released_programs() { check "programs of earlier releases" tests/released/programs.sh; }
+# Builds the earlier releases that other steps run.
+step_build_releases() { needs_release "$previous_release" && needs_release "$too_old_release" && needs_release "$first_backup_release"; }
 
-# Builds the earlier releases from the history.
-step_build_releases() {
-    local release
-    for release in "${releases[@]}"; do
-        git cat-file -e "$release^{commit}" 2>/dev/null || skip "this clone has no commit $release" || return
-        [ -x "$scratch/$release/quorate" ] || check "$release builds" build_earlier "$release" || return
-    done
+# needs_release COMMIT: builds $scratch/COMMIT/quorate from the history.
+needs_release() {
+    git cat-file -e "$1^{commit}" 2>/dev/null || skip "this clone has no commit $1" || return
+    [ -x "$scratch/$1/quorate" ] || check "$1 builds" build_earlier "$1"
 }
 
 build_earlier() {
@@ -501,26 +503,21 @@ build_earlier() {
         mv "$target/releases/debug/quorate" "$scratch/$1"
 }
 
-# Members of each earlier release and of this one run in one cluster, under load.
+# Under load, a cluster upgrades from the previous release and back. An older one is refused, and upgrades with a full stop.
 step_upgrade() {
-    step_build_releases && build_release || return
-    check "upgrade from 0.1.0" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[0]}/quorate" "$quorate" --downgrade
-    check "upgrade from 0.1.1" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[1]}/quorate" "$quorate"
-    check "upgrade from 0.2.0" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[2]}/quorate" "$quorate"
-    check "upgrade from 0.2.1" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[3]}/quorate" "$quorate"
-    check "upgrade from 0.2.2" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[4]}/quorate" "$quorate"
-    check "upgrade from 0.2.3" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[5]}/quorate" "$quorate"
+    needs_release "$previous_release" && needs_release "$too_old_release" && build_release || return
+    check "rolling upgrade" timeout 600 tests/e2e/upgrade.py "$scratch/$previous_release/quorate" "$quorate"
+    check "upgrade with a full stop" timeout 600 tests/e2e/upgrade.py "$scratch/$too_old_release/quorate" "$quorate" --full-stop
 }
 
-# Reads, failover, lease renewals, health reports, snapshot transfers and recovery work beside earlier releases.
+# Reads, failover, lease renewals, health reports, snapshot transfers and recovery work beside the previous release.
 step_mixed() {
-    step_build_releases && build_release || return
-    scenarios "clusters with 0.2.1" 900 tests/mixed -n 2 --old-quorate="$scratch/${releases[3]}/quorate"
+    needs_release "$previous_release" && build_release || return
     scenarios "clusters with the previous release" 900 tests/mixed tests/secure/test_mixed_releases.py -n 2 \
-        --old-quorate="$scratch/${releases[-1]}/quorate"
+        --old-quorate="$scratch/$previous_release/quorate"
 }
 
-# The binary runs the quickstart after `cargo install`, both from the repository's URL and from the packaged crates.
+# The binary runs the quickstart after `cargo install` from the repository's URL, also without the laboratory.
 step_installation() { needs curl && check "installation" timeout 2400 tests/e2e/install.sh; }
 
 # An example service builds from the crates as they would be published.
@@ -566,7 +563,9 @@ needs_profdata() {
 # The crates build from their archives, and a registry takes the chart and the images of both processors.
 step_publishing() {
     # In a folder that it has used before, cargo would take the earlier archives of the same version.
-    check "the crates" cargo package --quiet --locked --allow-dirty --target-dir "$scratch/crates"
+    local packages
+    mapfile -t packages < <(packaging/published-crates)
+    check "the crates" cargo package --quiet --locked --allow-dirty --target-dir "$scratch/crates" "${packages[@]}"
     needs_mdbook || return
     needs_namespaces && needs buildah docker-registry curl ip:iproute2 && needs_helm && pack_for_arm64 && packaging/build release &&
         check "images and chart" timeout 600 tests/e2e/publish.sh "$target"/{,cross/}packages/*_image.tar
@@ -671,9 +670,9 @@ for_arm64() (
 
 # The Debian package under a real systemd with control groups of version 2, in an emulated machine.
 step_systemd() {
-    local old=$scratch/${releases[-1]} files=$scratch/vm
+    local old=$scratch/$previous_release files=$scratch/vm
     needs_namespaces && needs qemu-system-x86_64:qemu-system-x86 mmdebstrap mke2fs:e2fsprogs && needs_mdbook || return
-    step_build_releases && needs_migration && packaging/build release && mkdir "$files" || return
+    needs_release "$previous_release" && needs_migration && packaging/build release && mkdir "$files" || return
     cp /usr/bin/etcd /lib/systemd/system/etcd.service "$files" || return
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=etcd \
         -addext subjectAltName=IP:127.0.0.1 -keyout "$files/etcd.key" -out "$files/etcd.pem" || return
@@ -727,8 +726,6 @@ step_switches() {
     needs_migration && needs_go_client || return
     scenarios "200 faults" 3600 tests/migration/test_{random_faults,cutover}.py --long &&
         check "planted bugs" "$venv/bin/python" -B tests/migration/planted_bugs.py
-    check "200 faults without proxies" \
-        tests/follow/follow_trials.py "$quorate" "$(command -v etcd)" --only faults --faults 40 --seeds {1..5} --jobs 3
     scenarios "Kubernetes" 3600 --capture=no tests/kubernetes/test_switches.py
     check "Patroni" tests/e2e/patroni_postgres.sh "$quorate" migration
     check "Patroni without authentication" tests/e2e/patroni_postgres.sh "$quorate" migration --no-auth
@@ -741,8 +738,8 @@ step_kubernetes() {
     build_release || return
     # Without the previous release, only the upgrade scenarios are skipped.
     local previous=()
-    step_build_releases &&
-        previous=(--previous-quorate="$scratch/${releases[-1]}/quorate" --previous-commit="${releases[-1]}")
+    needs_release "$previous_release" &&
+        previous=(--previous-quorate="$scratch/$previous_release/quorate" --previous-commit="$previous_release")
     # The ignored modules have their own steps.
     scenarios "Kubernetes" 7200 tests/kubernetes -n 2 --dist=loadfile "${previous[@]}" \
         --ignore=tests/kubernetes/test_{chart_render,chart_short,secure_store,switches}.py

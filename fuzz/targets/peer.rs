@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
-use quorate::codec::frame::{self, Frame, MAX_HANDSHAKE_BYTES};
+use quorate_node::codec::frame::{self, Frame, MAX_HANDSHAKE_BYTES};
 use quorate_node::health::{Monitor, Report, Sample, TICK};
 use quorate_node::managed::{ProcessStatus, State, is_standby};
 use quorate_node::recovery::wire;

@@ -5,7 +5,7 @@
 use std::fmt::Display;
 
 use libfuzzer_sys::fuzz_target;
-use quorate_ctl::cluster_file::ClusterFile;
+use quorate_operations::cluster_file::ClusterFile;
 use quorate_ctl::credentials::Credentials;
 use quorate_tls::ClusterSecret;
 

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
-use quorate::segments::{OnDamage, Options, Packed, Position, SegmentList, Store};
+use quorate::machine::segments::{OnDamage, Options, Packed, Position, SegmentList, Store};
 use quorate_wal::MemDisk;
 
 fuzz_target!(|data: &[u8]| {

@@ -12,12 +12,12 @@ mod counter;
 
 use bytes::{Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
-use quorate::codec::stored::{
+use quorate_node::codec::stored::{
     decode_hard_state, decode_payload, decode_snapshot_meta, encode_hard_state, encode_payload,
     encode_snapshot_meta,
 };
-use quorate::sessions::Command;
-use quorate::{Machine, SessionLimits, Sessions, Typed};
+use quorate::sessions::{Command, Sessions};
+use quorate::{Machine, SessionLimits, Typed};
 use quorate_raft::{EntryId, Index, Term};
 
 fuzz_target!(|data: &[u8]| {

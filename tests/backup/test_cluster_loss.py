@@ -1,6 +1,5 @@
 """A cluster loses all or most of its members, and its successor continues the backup."""
 
-import re
 import shutil
 import time
 from contextlib import nullcontext
@@ -10,11 +9,11 @@ from backed import BackedCluster, make_key
 from backup_checks import assert_members_wait
 from backup_scenario import Scenario
 from history import current_revision, read_state
+from operator_tools import recover_from
 from restored import Restorer, Target
 from store_marks import ALL_STORES, with_stores
 from writer import Writer
 
-RECOVER_LINE = re.compile(r"recover \w+ [0-9a-f]{16} \d+@\d+")
 BILLION = 1_000_000_000
 
 
@@ -109,14 +108,9 @@ def test_cluster_recovered_from_survivor_continues_backup(scenario: Scenario) ->
     for node in lost:
         node.destroy()
         cluster.start(node)
-    cluster.wait("the survivor's advice", lambda: RECOVER_LINE.search(survivor.log()))
     writer.allow_recovery(survivor)
-
-    def follow_advice() -> bool:
-        cluster.write_file(cluster.listed, RECOVER_LINE.findall(survivor.log())[-1])
-        return len(writer.revisions) > 1
-
-    cluster.wait("the new cluster", follow_advice, every=0.5)
+    recover_from(cluster, survivor, cluster.store.environment)
+    cluster.wait("the new cluster", lambda: len(writer.revisions) > 1)
     assert_backup_continues(cluster, writer)
 
 

@@ -23,7 +23,7 @@ def saved_forms(key: str) -> dict[str, bytes]:
     """Files that all mean this key."""
     return {
         "plain": f"{key}\n".encode(),
-        "after a title": TITLE + f"{key}\n".encode(),
+        "after a comment": b"# " + TITLE + f"{key}\n".encode(),
         "UTF-16": f"\ufeff{key}\r\n".encode("utf-16-le"),
         "UTF-16, big end first": f"\ufeff{key}\r\n".encode("utf-16-be"),
         "UTF-8 with a mark": f"\ufeff{key}\r\n".encode(),
@@ -116,6 +116,7 @@ def test_key_files_of_old_release_still_decrypt(scenario: Scenario, old_binary: 
     """Backups that release 0.2.0 encrypted can be restored, and continue after a new key is prepended."""
     files = saved_forms(secrets.token_hex(32)) | {
         "title": TITLE,
+        "after a title": TITLE + f"{secrets.token_hex(32)}\n".encode(),
         "ssh key": ssh_key(scenario),
         "raw": raw_key(scenario),
     }

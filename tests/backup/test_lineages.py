@@ -134,23 +134,22 @@ def test_predecessor_does_not_start_after_its_successor(scenario: Scenario) -> N
 
 
 @with_stores(ALL_STORES)
-def test_rolling_upgrade_continues_lineage(scenario: Scenario, old_binary: Path) -> None:
-    """Release 0.2.0 starts the lineage. Leadership then alternates between the two releases."""
+def test_upgrade_continues_lineage_of_old_release(scenario: Scenario, old_binary: Path) -> None:
+    """Release 0.2.0 starts the lineage. This release continues it after a full stop."""
     cluster = scenario.new_cluster()
     cluster.binary = old_binary
     nodes = cluster.bootstrap("abc")
     cluster.binary = scenario.binary
     history = History(cluster, scenario.rng)
-    for upgrading in nodes:
+    history.write(10)
+    cluster.wait_for_backup()
+    cluster.kill_all()
+    cluster.start_all()
+    cluster.settle()
+    for leader in nodes:
+        cluster.transfer_leadership(leader)
         history.write(10)
         cluster.wait_for_backup()
-        upgrading.kill()
-        cluster.start(upgrading)
-        cluster.settle()
-        for leader in (upgrading, nodes[-1]):
-            cluster.transfer_leadership(leader)
-            history.write(10)
-            cluster.wait_for_backup()
     # While a lease exists, the leader commits a checkpoint every second, so the backup lag may never reach zero.
     history.revoke_all()
     last = cluster.wait_for_backup()

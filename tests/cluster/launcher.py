@@ -277,13 +277,13 @@ class Cluster:
         self.nodes.append(node)
         return node
 
-    def write_file(self, nodes: Iterable[Node], last_line: str = "") -> None:
+    def write_file(self, nodes: Iterable[Node]) -> None:
         self.listed = list(nodes)
         lines = [
             f"{node.name}={node.host}:{self.listed_port}{' witness' * node.is_witness}{' standby' * node.is_standby}"
             for node in self.listed
         ]
-        self.text = "\n".join([*lines, last_line, ""])
+        self.text = "\n".join([*lines, ""])
         for node in self.nodes:
             node.write_file(self.text)
 

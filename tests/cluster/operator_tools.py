@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from launcher import TIMEOUT_SECONDS, Cluster, Json
+from launcher import Node, TIMEOUT_SECONDS, Cluster, Json
 
 
 @dataclass
@@ -47,6 +47,13 @@ def restore_snapshot(cluster: Cluster, path: Path, *flags: str) -> None:
         node.data.rmdir()
         command = [str(tool), "snapshot", "restore", str(path), *node.restore_flags(), "--initial-cluster", members]
         run_command([*command, *flags], cluster.variables())
+
+
+def recover_from(cluster: Cluster, survivor: Node, variables: dict[str, str] | None = None) -> None:
+    """Runs `quorate recover` on the survivor. It is repeated, because it refuses while a leader is still known."""
+    command = [str(cluster.binary), "recover", "--data-dir", str(survivor.data), "--keep", survivor.name, "--yes"]
+    environment = cluster.variables() | (variables or {})
+    cluster.wait("the recovery", lambda: run_command(command, environment, code=None).code == 0, every=0.5)
 
 
 def create_authority(stem: Path) -> None:

@@ -19,8 +19,6 @@ PERFORMANCE = ROOT / "docs/6-reference/performance.md"
 FORMATS = "docs/internals/formats/README.md"
 EMBEDDED = "crates/cli/src/docs/pages.rs"
 REPOSITORY_FILES = "https://github.com/quorate/quorate/blob/main/"
-# These files contain the paths that earlier releases print.
-EXCEPT_FORMER_PATHS = (f":!{EMBEDDED}", ":!crates/cli/tests/e2e/docs.rs")
 # The sources of text that users see. The laboratory's sources.json only quotes source code.
 SHIPPED = (
     *("crates", "packaging/deb", "packaging/helm", "packaging/kubernetes", "packaging/*.service"),
@@ -140,7 +138,7 @@ def is_private_comment(line: str, source: str) -> bool:
 
 def bare_paths() -> Iterator[str]:
     """A user who has only the binary, the chart or a package cannot open a path in the repository."""
-    for name in grep("-l", PAGE_IN_SOURCE, "--", *SHIPPED, *EXCEPT_FORMER_PATHS):
+    for name in grep("-l", PAGE_IN_SOURCE, "--", *SHIPPED, f":!{EMBEDDED}"):
         source = (ROOT / name).read_text(encoding="utf-8").partition("\n#[cfg(test)]\nmod tests {")[0]
         for number, line in enumerate(source.splitlines(), start=1):
             path = re.search(PAGE_IN_SOURCE, re.sub(r"https://\S+|include_str!\(.*?\)", "", line))
@@ -201,7 +199,7 @@ def main() -> int:
     names = git("ls-files", "--cached", "--others", "--exclude-standard", "*.md")
     names = [name for name in names if not (ROOT / name).is_symlink()]
     problems = {name: list(broken_links(ROOT / name, links_in(ROOT / name))) for name in names if (ROOT / name).exists()}
-    problems["source files"] = list(broken_links(README, grep("-ho", PAGE_IN_SOURCE, "--", ":!*.md", *EXCEPT_FORMER_PATHS)))
+    problems["source files"] = list(broken_links(README, grep("-ho", PAGE_IN_SOURCE, "--", ":!*.md", f":!{EMBEDDED}")))
     problems["published crates"] = list(unpublishable_crates())
     problems["page lists"] = list(unlisted_pages())
     problems["`quorate docs` references"] = list(broken_commands())

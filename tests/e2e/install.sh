@@ -1,8 +1,6 @@
 #!/usr/bin/env bash
-# Installs the binary in both ways that need no checkout, and runs a development cluster with each installation:
-# from the URL of this repository, and from the crates as they would be published.
-#
-# The installation from the repository does not include uncommitted changes.
+# Installs the binary from the URL of this repository, with and without the laboratory, and runs a development cluster
+# with each installation. Uncommitted changes are not included.
 set -uo pipefail
 cd "$(dirname "$0")/../.." || exit
 # shellcheck source=tests/e2e/lib.sh
@@ -21,24 +19,12 @@ install() (
         cargo install --quiet --debug --locked --root "$scratch/$1" --target-dir "$scratch/build" "${@:2}" quorate-cli
 )
 
+# install_from_repository NAME CARGO-ARGUMENT...
 install_from_repository() {
-    local arguments=(repository --git "file://$checkout" --rev "$commit")
+    local arguments=("$@" --git "file://$checkout" --rev "$commit")
     # Without a network the first call only clones the repository. The second then has all that it needs.
     install "${arguments[@]}" 2>"$scratch/first.err" || install "${arguments[@]}" --offline ||
         { cat "$scratch/first.err" >&2 && false; }
-}
-
-# A directory with the packaged crates and their dependencies takes the place of crates.io.
-install_from_packages() {
-    local registry=$scratch/registry crate checksum
-    cargo vendor --quiet --locked --respect-source-config "$registry" >/dev/null || return
-    cargo package --quiet --locked --no-verify --allow-dirty --target-dir "$scratch/packaged" || return
-    for crate in "$scratch"/packaged/package/*.crate; do
-        tar -xzf "$crate" -C "$registry" || return
-        checksum=$(sha256sum "$crate" | cut -d' ' -f1)
-        echo "{\"files\": {}, \"package\": \"$checksum\"}" >"$registry/$(basename "$crate" .crate)/.cargo-checksum.json"
-    done
-    install packages --config 'source.crates-io.replace-with="packaged"' --config "source.packaged.directory=\"$registry\""
 }
 
 # Uses the first member, unless $port names another one.
@@ -85,9 +71,13 @@ follow_quickstart() {
     cd "$checkout" || return
 }
 
-for source in repository packages; do
-    "install_from_$source"
-    check "$source: the binary is installed" 0 $?
-    [ ! -x "$scratch/$source/bin/quorate" ] || follow_quickstart "$source"
+install_from_repository complete
+check "the binary is installed" 0 $?
+install_from_repository server --no-default-features
+check "the binary without the laboratory is installed" 0 $?
+for name in complete server; do
+    [ ! -x "$scratch/$name/bin/quorate" ] || follow_quickstart "$name"
 done
+laboratory_commands() { "$scratch/$1/bin/quorate" --help | grep -cE '^  (learn|lab|sim) '; }
+check "only the complete binary has the laboratory" "3 0" "$(laboratory_commands complete) $(laboratory_commands server)"
 summary

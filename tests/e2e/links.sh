@@ -10,7 +10,7 @@ target=$(realpath "$1")
 
 build() (
     # Each crate as an archive, with nothing beside it but the others.
-    cargo package --quiet --no-verify --allow-dirty --target-dir "$scratch/packaged" || exit
+    packaging/published-crates | xargs cargo package --quiet --no-verify --allow-dirty --target-dir "$scratch/packaged" || exit
     mkdir "$scratch/crates" && cp -r examples/links "$scratch/links" && rm -rf "$scratch/links/target" || exit
     sed -i '/^\[patch/,/^$/d' "$scratch/links/Cargo.toml"
     echo '[patch.crates-io]' >>"$scratch/links/Cargo.toml"

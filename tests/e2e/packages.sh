@@ -88,8 +88,7 @@ installed=$(apart '
         rm -r /etc/systemd/system/quorate.service.d
         install -d -o quorate -m 700 /srv/data
         python3 /tmp/manager.py | grep IDENTITY
-        systemd-analyze verify quorate{,-proxy}.service quorate-follow@{run,relay}.service 2>&1 | grep -i quorate
-        find /lib/systemd/system /etc/systemd/system -name quorate-follow@\*
+        systemd-analyze verify quorate{,-proxy}.service 2>&1 | grep -i quorate
         man -w quorate quorate-start quorate-snapshot-save >/dev/null && echo has manual pages
         bash -c \"source /usr/share/bash-completion/completions/quorate && complete -p quorate\" | cut -c1-8
         dpkg --purge quorate >/dev/null 2>&1; ls -d /usr/bin/quorate /lib/systemd/system/quorate* /var/lib/quorate 2>/dev/null
@@ -101,7 +100,6 @@ OK b
 stopped with 0
 the data is in /var/lib/quorate
 0o700 IDENTITY True
-/lib/systemd/system/quorate-follow@.service
 has manual pages
 complete
 /var/lib/quorate" "$installed" || cat "$scratch/installed.err" >&2

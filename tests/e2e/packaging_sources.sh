@@ -33,9 +33,6 @@ import json, sys
 library = next(package for package in json.load(sys.stdin)["packages"] if package["name"] == "quorate")
 print(library["metadata"]["docs"]["rs"]["all-features"])')"
 
-check "the quorate-cli crate contains the embedded manual" \
-    "$(printf '%s\n' CHANGELOG.md docs/README.md docs/[0-9]*/*.md docs/internals/{*corner-cases,ctl-follow}.md | sed 's|^docs/||' | sort)" \
-    "$(cargo package --quiet --list --allow-dirty -p quorate-cli | sed -n 's|^manual/||p' | sort)"
 mkdir -p "$scratch/www/html"
 echo kept >"$scratch/www/html/index.html"
 packaging/manual.py --markdown-only "$scratch/www" 2>/dev/null

@@ -90,9 +90,9 @@ by_hand() {
     is_well "a lost password"
 
     lose 2 3
-    on 1 "$scratch/majority/2"
+    on 1 "$scratch/majority/1"
     check_like "the survivor's last entry is shown" "term [0-9]+, entry [0-9]+" "$(cat "$scratch/step.log")"
-    on 1 "$scratch/majority/3"
+    on 1 "$scratch/majority/2"
     restore_from "snapshot restore $scratch/1/survivor.db" 5 1 2 3
     is_well "a lost majority"
     check "the revision has jumped" 1 $(($(revision) > 1000000000))
@@ -109,11 +109,6 @@ managed() {
     lose 1 2 3
     restore_from "backup restore $scratch/backups" 4 1
     is_well "a continuous backup is restored"
-
-    lose 2 3
-    until LINE=$(grep -om1 'recover a [0-9a-f]* [0-9]*@[0-9]*' "$scratch/quorate1.err"); do sleep 1; done
-    LINE=$LINE on_all majority/1
-    is_well "a managed majority is lost"
 }
 
 alone() {

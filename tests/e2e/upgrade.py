@@ -2,13 +2,11 @@
 """Changes the members of a cluster under load, one after the other, from one release to another and back.
 
 Clients write through all members all the while. Afterwards each member has every acknowledged write, and their hashes
-are equal.
+are equal. With --full-stop, the old release is too old for that. It must be refused, and upgrade with all members down.
 """
 
 import argparse
-import re
 import signal
-import subprocess
 import sys
 from contextlib import closing
 from dataclasses import dataclass
@@ -22,11 +20,8 @@ from writer import Writer
 
 WRITES_BETWEEN = 300
 WRITERS_PER_MEMBER = 2
-# The second alternative is the log message of release 0.2.1 and earlier.
-SNAPSHOT_EVENTS = {
-    "saved": re.compile("saved snapshot|a snapshot was saved"),
-    "delivered": re.compile("sent snapshot|a snapshot was delivered"),
-}
+SNAPSHOT_EVENTS = {"saved": "saved snapshot", "delivered": "sent snapshot"}
+REMEDY = "Stop all members and start"
 
 
 @dataclass
@@ -35,7 +30,6 @@ class Upgrade:
     writer: Writer
     old: Path
     new: Path
-    needs_downgrade: bool
     passed: int = 0
 
     def play(self) -> None:
@@ -46,6 +40,32 @@ class Upgrade:
             self.replace_all(program, signal.SIGTERM)
             self.compare()
         self.replace_all(self.new, signal.SIGKILL)
+        self.finish()
+
+    def play_full_stop(self) -> None:
+        self.begin()
+        node, *others = self.cluster.listed
+        print("one member is upgraded too far, refuses its peers, and goes back", flush=True)
+        self.stop(node, self.new, signal.SIGTERM)
+        self.cluster.start(node)
+        self.cluster.wait("the remedy in its log", lambda: REMEDY in node.log())
+        self.writer.progress(WRITES_BETWEEN)
+        if node.status().get("leader", "0") != "0":
+            raise Failure(f"{node.name} follows a leader whose release is too old")
+        for other in others:
+            self.writer.verify(other)
+        self.stop(node, self.old, signal.SIGTERM)
+        self.cluster.start(node)
+        self.compare()
+
+        print("all members stop, and start with the new release", flush=True)
+        for member in self.cluster.listed:
+            self.stop(member, self.new, signal.SIGTERM)
+        self.cluster.start_all()
+        self.writer.progress(WRITES_BETWEEN)
+        self.finish()
+
+    def finish(self) -> None:
         self.writer.close()
         self.compare()
         self.cluster.wait("the members' hashes to be equal", self.has_one_hash)
@@ -68,7 +88,7 @@ class Upgrade:
         node, *others = self.cluster.listed
 
         def count(event: str) -> dict[Node, int]:
-            return {other: len(SNAPSHOT_EVENTS[event].findall(other.log())) for other in others}
+            return {other: other.log().count(SNAPSHOT_EVENTS[event]) for other in others}
 
         self.stop(node, program, signal.SIGKILL)
         saved, delivered = count("saved"), count("delivered")
@@ -91,12 +111,6 @@ class Upgrade:
         """Ends a member, and prepares its next start with that program."""
         node.stop(how)
         self.cluster.binary = successor
-        if successor == self.old and self.needs_downgrade:
-            command = [str(self.new), "snapshot", "downgrade", "--data-dir", str(node.data)]
-            ended = subprocess.run(command, capture_output=True, text=True, check=False)
-            if ended.returncode != 0:
-                raise Failure(f"{node.name} was not prepared for the old release: {ended.stderr}")
-            self.passed += 1
 
     def compare(self) -> None:
         for node in self.cluster.listed:
@@ -116,7 +130,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("old", type=Path, help="the program of an earlier release")
     parser.add_argument("new", type=Path, help="the program to test")
-    parser.add_argument("--downgrade", action="store_true", help="convert the data on the way back, as 0.1.0 needs")
+    parser.add_argument("--full-stop", action="store_true", help="OLD is older than the previous release")
     options = parser.parse_args()
     old, new = options.old.resolve(), options.new.resolve()
     with (
@@ -124,9 +138,12 @@ def main() -> int:
         closing(Cluster(old, folder)) as cluster,
         closing(Writer(cluster, pause=0.002)) as writer,
     ):
-        upgrade = Upgrade(cluster, writer, old, new, options.downgrade)
+        upgrade = Upgrade(cluster, writer, old, new)
         try:
-            upgrade.play()
+            if options.full_stop:
+                upgrade.play_full_stop()
+            else:
+                upgrade.play()
         except Failure as failure:
             print(f"FAILED {failure}\n{cluster.last_lines()}\n{upgrade.passed} passed, 1 failed")
             return 1

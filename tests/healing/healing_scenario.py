@@ -1,7 +1,6 @@
 """Steps and assertions shared by the healing scenarios."""
 
 import random
-import re
 import shutil
 from collections.abc import Iterable
 from contextlib import suppress
@@ -9,6 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+import operator_tools
 import pytest
 from launcher import RELAY_PORT, Cluster, Node, Unanswered
 from relays import Relays
@@ -17,7 +17,6 @@ from writer import Writer
 # How long a scenario watches for something that must not happen. A slow machine only makes that check weaker.
 WATCH_SECONDS = 2.5
 FREQUENT_SNAPSHOTS = ["--snapshot-count", "100", "--snapshot-catchup-entries", "10"]
-RECOVER_LINE = re.compile(r"recover \w+ [0-9a-f]{16} \d+@\d+")
 
 
 @dataclass
@@ -109,16 +108,10 @@ class Scenario:
 
 
 def recover_from(scenario: Scenario, survivor: Node) -> None:
-    """Gives all nodes the line that the survivor logs, and waits for the new cluster."""
+    """Rebuilds the cluster from the survivor, and waits for the new cluster's first write."""
     scenario.writer.allow_recovery(survivor)
-
-    def follow_advice() -> bool:
-        # An earlier line in the log can be out of date.
-        for line in RECOVER_LINE.findall(survivor.log())[-1:]:
-            scenario.cluster.write_file(scenario.cluster.listed, line)
-        return len(scenario.writer.revisions) > 1
-
-    scenario.cluster.wait("a new cluster", follow_advice)
+    operator_tools.recover_from(scenario.cluster, survivor)
+    scenario.cluster.wait("a new cluster", lambda: len(scenario.writer.revisions) > 1)
 
 
 def take_volume(node: Node) -> None:

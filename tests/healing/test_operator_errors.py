@@ -7,6 +7,7 @@ import subprocess
 from functools import partial
 from pathlib import Path
 
+import operator_tools
 import pytest
 from healing_scenario import (
     FREQUENT_SNAPSHOTS,
@@ -357,47 +358,17 @@ def test_set_aside_data_repairs_corrupt_value(
     cluster.wait("the old data to be deleted", lambda: not (victim.data / "set-aside").exists())
 
 
-@pytest.mark.parametrize("is_survivor_down", [False, True], ids=["survivor_up", "survivor_down"])
-def test_old_quorum_with_recover_line_accepts_no_writes(
-    scenario: Scenario, cluster: Cluster, writer: Writer, is_survivor_down: bool
-) -> None:
-    """After a recovery, the lost members return with their data and the `recover` line."""
-    (survivor, *lost), _ = scenario.bootstrap()
-
-    for node in lost:
-        node.kill()
-    recover_from(scenario, survivor)
-    writer.progress()
-    old_cluster, old_revision = next(iter(writer.revisions.items()))
-    if is_survivor_down:
-        survivor.kill()
-    scenario.start(lost)
-
-    # This is longer than an election.
-    cluster.pause(2 * WATCH_SECONDS)
-    assert writer.revisions[old_cluster] == old_revision, (
-        "the old cluster has acknowledged writes that the new one lacks"
-    )
-    if is_survivor_down:
-        wait_for_log(scenario, lost[0], "may have bootstrapped a new cluster")
-        cluster.start(survivor)
-    cluster.settle()
-
-
-def test_old_quorum_without_recover_line_accepts_no_writes(
+def test_old_quorum_accepts_no_writes(
     scenario: Scenario, cluster: Cluster, writer: Writer
 ) -> None:
-    """After a recovery, the lost members return with their old members files. The survivor then restarts."""
+    """After a recovery, the lost members return with their data. The survivor then restarts."""
     (survivor, *lost), _ = scenario.bootstrap()
 
-    old_text = cluster.text
     for node in lost:
         node.kill()
     recover_from(scenario, survivor)
     writer.progress()
     old_cluster, old_revision = next(iter(writer.revisions.items()))
-    for node in lost:
-        node.write_file(old_text)
     scenario.start(lost)
     # The old members can only learn about the recovery while the survivor runs.
     for node in lost:
@@ -410,10 +381,7 @@ def test_old_quorum_without_recover_line_accepts_no_writes(
     )
     cluster.start(survivor)
 
-    # One gets the line, and the other follows the advice in its log.
-    lost[0].write_file(cluster.text)
-    take_volume(lost[1])
-    cluster.start(lost[1])
+    operator_tools.recover_from(cluster, survivor)
     cluster.settle()
 
 
@@ -423,7 +391,7 @@ def test_rolled_back_survivor_does_not_reuse_cluster_id(scenario: Scenario, clus
 
     for node in others:
         node.destroy()
-    wait_for_log(scenario, survivor, "survivor=`recover ")
+    wait_for_log(scenario, survivor, "quorate recover")
     survivor.freeze()
     shutil.copytree(survivor.data, survivor.folder / "earlier")
     survivor.send(signal.SIGCONT)
@@ -448,11 +416,13 @@ def test_rolled_back_survivor_does_not_reuse_cluster_id(scenario: Scenario, clus
     put_back()
 
     # No running member knows about the first recovery.
+    operator_tools.recover_from(cluster, survivor)
     assert cluster.wait("a second recovery", next_cluster) != new_cluster, "two clusters have one id"
 
     scenario.start(others)
     cluster.wait("health to name the two clusters", lambda: any("cause=split_brain" in it.log() for it in others))
     put_back()
+    operator_tools.recover_from(cluster, others[0])
     scenario.wait_until_healed(ids, [survivor])
 
     writer.resume(survivor)

@@ -9,7 +9,6 @@ from collections.abc import Callable
 
 import pytest
 from healing_scenario import (
-    RECOVER_LINE,
     WATCH_SECONDS,
     Scenario,
     corrupt_log,
@@ -77,7 +76,7 @@ def test_cluster_halts_until_two_lost_volumes_return(
     if is_survivor_down:
         scenario.assert_no_quorum(lost)
         cluster.start(survivor)
-    cluster.wait("the survivor's advice", lambda: RECOVER_LINE.search(survivor.log()))
+    cluster.wait("the survivor's advice", lambda: "quorate recover" in survivor.log())
     scenario.assert_no_quorum(lost)
     for node in lost:
         return_volume(node)
@@ -257,10 +256,10 @@ def test_replacement_survives_partition_or_freeze(
     scenario.wait_until_healed(ids, [victim])
 
 
-def test_recover_line_restores_service_after_quorum_loss(
+def test_recovery_restores_service_after_quorum_loss(
     scenario: Scenario, cluster: Cluster, writer: Writer, rng: random.Random
 ) -> None:
-    """A majority loses its data. The `recover` line that a survivor logs bootstraps a new cluster, only once."""
+    """A majority loses its data. `quorate recover` builds a new cluster from a survivor, only once."""
     nodes, _ = scenario.bootstrap(rng.choice(["abc", "abcde"]))
 
     survivors = nodes[: len(nodes) // 2]
@@ -285,7 +284,6 @@ def test_recover_line_restores_service_after_quorum_loss(
     old, new = writer.revisions.values()
     assert new >= old + 900_000_000, f"the revision has gone from {old} to only {new}"
 
-    # The line stays in the file, and must not work a second time.
     survivor.kill()
     cluster.start(survivor)
     scenario.wait_until_healed(ids, [])

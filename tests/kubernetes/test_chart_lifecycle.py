@@ -17,7 +17,6 @@ from isolated_machine import wait_for
 from load import Load
 from release import CHART, Pod, Release
 
-RECOVER = re.compile(r"`recover (.*?)`")
 MAX_LOST_SECONDS = 5
 
 
@@ -102,26 +101,6 @@ def test_bucket_outage_raises_alert_but_fails_no_probe(kubernetes: ChartCluster,
     service.send_signal(signal.SIGCONT)
     after = backups.wait_for_backup(release, load)
     assert (after["lineage"], after["first"]) == (before["lineage"], before["first"]), "the backup has a gap"
-
-
-def test_recover_value_repairs_quorum_loss(release: Release, load: Load) -> None:
-    survivor = release.ready(3)[0]
-    load.excused.add(survivor.container)
-    # The survivor has all writes before one that it has acknowledged. Of later ones, it may have only its own.
-    safe = len(load.writes)
-    load.flows(3)
-    earlier = len(release.kubectl("logs", survivor.name))
-    release.destroy(1, 2)
-    line = wait_for("the survivor logs a recover line", lambda: RECOVER.search(release.kubectl("logs", survivor.name), earlier))
-    load.may_be_lost.update(write for write in load.writes[safe:] if write.through != survivor.name)
-    wait_for("no pod is ready", lambda: not any(pod.is_ready for pod in release.pods().values()))
-    release.upgrade(f"recover={line[1]}")
-    release.voters(3)
-    assert release.ready(3)[0] == survivor, "the survivor was restarted"
-    load.check(3)
-    backups.wait_for_backup(release, load)
-    release.upgrade("recover=")
-    load.excused.remove(survivor.container)
 
 
 def test_reinstall_reuses_volumes(release: Release, load: Load) -> None:

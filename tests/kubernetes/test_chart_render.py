@@ -38,9 +38,7 @@ INVALID_VALUES = {
     "size=0": "invalid cluster size 0; set size to 1, or to 3 or more",
     "size=2": "a two-member cluster loses quorum if either member fails; set size to 3, and add witness=true",
     "size=5,witness=true": "witness=true requires a three-member cluster",
-    "recover=quorate-3 1f 9@2": 'NAME is one of "quorate-0", "quorate-1", "quorate-2";',
-    "recover=quorate-2 1f 9@2,witness=true": 'NAME is one of "quorate-0", "quorate-1";',
-    "recover=quorate-0 1f": "invalid recover value: expected NAME CLUSTER-ID INDEX@TERM",
+    "recover=quorate-0 1f 9@2": "run `kubectl exec -it quorate-0 -- quorate recover`",
     "fullnameOverride=a.b": r'invalid StatefulSet name "a\.b".*change the release name or fullnameOverride',
     "witness=true,service.type=NodePort": "no client Service for a cluster with a witness",
     "history=week": "schema.*history",
@@ -133,14 +131,9 @@ def test_backup_url_with_password_is_rejected_without_printing_it() -> None:
     assert "sesame" not in error
 
 
-def test_recover_value_accepts_whole_logged_line() -> None:
-    members = template("members", "recover=recover quorate-1 1f 9@2")
-    assert members.rstrip("\n").endswith("\n    recover quorate-1 1f 9@2")
-
-
-def test_size_and_recover_values_restart_no_pod() -> None:
+def test_size_restarts_no_pod() -> None:
     before = template("statefulset", "size=3")
-    after = template("statefulset", "size=5,recover=quorate-4 1f 9@2")
+    after = template("statefulset", "size=5")
     assert re.sub("replicas:.*", "", after) == re.sub("replicas:.*", "", before)
 
 

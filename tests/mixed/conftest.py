@@ -14,7 +14,7 @@ from launcher import Cluster, Node
 def binaries(binary: Path, pytestconfig: pytest.Config) -> dict[str, Path]:
     """The previous release under the key "old", and the binary under test under "new"."""
     if not (old := pytestconfig.getoption("--old-quorate")):
-        pytest.skip("needs the binary of release 0.2.1 or later; pass --old-quorate=PATH")
+        pytest.skip("needs the binary of the previous release; pass --old-quorate=PATH")
     return {"old": Path(old).resolve(), "new": binary}
 
 

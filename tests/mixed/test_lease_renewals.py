@@ -1,9 +1,9 @@
-"""Keep-alives skip the log only while all members support that, and a downgrade does not shorten a lease."""
+"""Keep-alives skip the log in a mixed cluster too, and a downgrade does not shorten a lease."""
 
 import signal
-import subprocess
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -28,28 +28,12 @@ def renews_in_memory(cluster: Cluster, node: Node) -> bool:
     return log_index(cluster, node) == before
 
 
-def assert_renewal_path(cluster: Cluster, node: Node, oldest: Path) -> None:
-    # Release 0.2.1, the last one without renewals in memory, reports its version as 0.2.0.
-    if subprocess.check_output([oldest, "--version"], text=True).split()[1] == "0.2.0":
-        assert not renews_in_memory(cluster, node)
-    else:
-        cluster.wait("a renewal in memory", lambda: renews_in_memory(cluster, node))
-
-
-def test_renewals_use_the_log_until_all_members_can_skip_it(
-    cluster: Cluster, start_mixed: Callable[..., list[Node]], binaries: dict[str, Path]
-) -> None:
+def test_every_member_renews_in_memory(cluster: Cluster, start_mixed: Callable[..., list[Node]]) -> None:
     leader, follower, old = start_mixed("new", "new", "old")
     cluster.call(leader, "lease/grant", {**LEASE, "TTL": TTL_SECONDS})
     for node in (old, follower, leader):
-        assert_renewal_path(cluster, node, binaries["old"])
+        cluster.wait("a renewal in memory", partial(renews_in_memory, cluster, node))
         wait_for_checkpoints(cluster, node, 2)
-
-    old.stop()
-    old.binary = binaries["new"]
-    cluster.start(old)
-    cluster.settle()
-    cluster.wait("a renewal in memory", lambda: renews_in_memory(cluster, follower))
 
 
 def test_downgraded_member_honors_a_renewal_in_memory(
@@ -74,7 +58,7 @@ def test_downgraded_member_honors_a_renewal_in_memory(
         left = int(cluster.call(node, "lease/timetolive", LEASE)["TTL"])
         # The response is rounded down to whole seconds.
         assert left + 1 >= TTL_SECONDS - (time.monotonic() - renewed_at), node.name
-    assert_renewal_path(cluster, nodes[1], binaries["old"])
+    cluster.wait("a renewal in memory", lambda: renews_in_memory(cluster, nodes[1]))
 
 
 @pytest.mark.parametrize("frozen_role", ["leader", "follower"])

@@ -11,9 +11,8 @@ from writer import Writer
 FREQUENT_SNAPSHOTS = ["--snapshot-count", "20", "--snapshot-catchup-entries", "5"]
 # Enough data for two segment files, and for more answers than a sender keeps in flight.
 MEGABYTES = 40
-# The second alternatives are the log messages of release 0.2.1.
-SAVED = re.compile("saved snapshot|a snapshot was saved")
-SENT = re.compile("sent snapshot|a snapshot was delivered")
+SAVED = re.compile("saved snapshot")
+SENT = re.compile("sent snapshot")
 
 
 @pytest.mark.parametrize(("sender", "receiver"), [("new", "old"), ("old", "new")])

@@ -1,4 +1,4 @@
-"""The `recover` line, manual and automatic restores, and returning members neither lose writes nor hide split brain."""
+"""Manual and automatic restores and returning members neither lose writes nor hide split brain."""
 
 import re
 import shutil
@@ -9,7 +9,6 @@ import pytest
 from deployment import Deployment
 from launcher import Node, encode
 
-RECOVER_LINE = re.compile(r"`(recover \w+ [0-9a-f]{16} \d+@\d+)`")
 BOTH_KINDS = pytest.mark.parametrize(
     "managed", [True, False], ids=["managed", "unmanaged"]
 )
@@ -47,13 +46,6 @@ def has_finding(node: Node, cause: str) -> bool:
     return f'cause="{cause}"' in node.probe("/metrics")[1]
 
 
-def add_recover_line(deployment: Deployment, survivor: Node) -> None:
-    lines = deployment.wait(
-        "the survivor's line", lambda: RECOVER_LINE.findall(survivor.log())
-    )
-    deployment.write_file(deployment.listed, lines[-1])
-
-
 def unmount(node: Node) -> None:
     """A rename has the same effect on the data path as an unmount."""
     node.data.rename(node.folder / "volume")
@@ -70,43 +62,6 @@ def wait_for_mount_conflict(deployment: Deployment, node: Node) -> None:
         "the member to wait", lambda: "was mounted while" in node.probe("/readyz")[1]
     )
     assert "run `quorate recover`." in node.probe("/readyz")[1]
-
-
-def test_recover_line_does_not_discard_backed_up_writes(deployment: Deployment) -> None:
-    a, b, c = deployment.bootstrap(backup=True)
-    c.kill()
-    deployment.wait_for_backup(deployment.write(a))
-    a.destroy()
-    b.destroy()
-    # The survivor starts its node, and logs a line, only if it cannot see the backup at first.
-    away = deployment.backup_directory.rename(deployment.folder / "away")
-    deployment.start_all()
-    deployment.wait("the survivor to start", lambda: "opened data directory" in c.log())
-    away.rename(deployment.backup_directory)
-    add_recover_line(deployment, c)
-    wait_for_refusal(deployment, c, "the continuous backup (lineage 1) has newer data")
-
-    deployment.expect_new_cluster()
-    deployment.recover(c, "--yes")
-    deployment.verify()
-
-
-def test_recover_line_does_not_discard_writes_of_another_survivor(
-    deployment: Deployment,
-) -> None:
-    older, newer, *lost = deployment.bootstrap("abcde")
-    older.kill()
-    deployment.write(newer)
-    deployment.kill_all()
-    for node in lost:
-        node.destroy()
-    deployment.start_all()
-    add_recover_line(deployment, older)
-    wait_for_refusal(deployment, older, 'member "b" has newer data')
-
-    deployment.expect_new_cluster()
-    add_recover_line(deployment, newer)
-    deployment.verify()
 
 
 @pytest.mark.parametrize(
@@ -417,27 +372,6 @@ def test_returning_unmanaged_member_stops(deployment: Deployment) -> None:
     deployment.start(c)
     for node in (b, c):
         wait_for_failed_start(node, "bootstrapped a new cluster")
-
-
-def test_restored_member_sees_the_data_of_a_waiting_peer(
-    deployment: Deployment,
-) -> None:
-    a, b, c = deployment.bootstrap()
-    snapshot = deployment.folder / "snapshot.db"
-    c.kill()
-    deployment.run("snapshot", "save", "--data-dir", c.data, snapshot)
-    deployment.write(a)
-    deployment.kill_all()
-    deployment.write_file(deployment.listed, f"recover b {cluster_id(b)} 1@1")
-    deployment.start(a)
-    deployment.wait(
-        "a to wait for b", lambda: "may have bootstrapped" in a.probe("/readyz")[1]
-    )
-
-    c.destroy()
-    deployment.run("snapshot", "restore", snapshot, *c.restore_flags())
-    deployment.start(c)
-    wait_for_refusal(deployment, c, "that may be newer")
 
 
 def roll_back_all_volumes(deployment: Deployment) -> None:

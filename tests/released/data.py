@@ -27,7 +27,7 @@ from nodes import (
     start_command,
     temporary_cluster,
 )
-from paired import resume_paired
+from paired import end_pairing
 
 results: Counter[str] = Counter()
 
@@ -121,7 +121,7 @@ def check_managed(cluster: StoredCluster) -> None:
 
 def check_paired(cluster: StoredCluster) -> None:
     expected = json.loads((cluster.folder / "paired/expected.json").read_text())
-    check("the keys of the paired clusters", expected, resume_paired(cluster))
+    check("the keys of the paired clusters", expected, end_pairing(cluster))
 
 
 def check_release(binary: Path, archive: Path) -> None:

@@ -20,7 +20,6 @@ from nodes import (
     start_command,
     temporary_cluster,
 )
-from paired import write_paired
 from sqlite_store import write_store
 
 LEASES = [7001, 7002, 7003]
@@ -151,7 +150,7 @@ def write_data(cluster: StoredCluster) -> Json:
 
 def store(folder: Path, archive: Path) -> None:
     """Files of the same name are nearly equal, so they follow each other, within the reach of xz's dictionary."""
-    roots = [folder / name for name in ("a", "b", "d", "managed", "paired", "quorate-notes") if (folder / name).exists()]
+    roots = [folder / name for name in ("a", "b", "d", "managed", "quorate-notes") if (folder / name).exists()]
     paths = [path for root in roots for path in (root, *root.rglob("*"))]
     paths.sort(key=lambda path: (path.is_file(), path.name if path.is_file() else "", path))
     names = [str(path.relative_to(folder)) for path in paths]
@@ -170,7 +169,6 @@ def main() -> None:
         sys.exit(f"{arguments.archive} exists, and the data of a release never changes")
     with temporary_cluster(arguments.binary) as cluster:
         (cluster.folder / "expected.json").write_text(json.dumps(write_data(cluster), sort_keys=True))
-        write_paired(cluster)
         write_store(arguments.notes, cluster.folder)
         store(cluster.folder, arguments.archive.resolve())
 

@@ -27,7 +27,7 @@ def release(request: pytest.FixtureRequest, binary: Path) -> Path:
     if request.param == "this_release":
         return binary
     if not (path := request.config.getoption("--old-quorate")):
-        pytest.skip("pass --old-quorate=PATH with the binary of release 0.2.1")
+        pytest.skip("pass --old-quorate=PATH with the binary of the previous release")
     return Path(path).resolve()
 
 

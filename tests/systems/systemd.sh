@@ -112,35 +112,6 @@ keeps_to_its_memory() {
     check "the crowd, in a control group" "0 0" "$? $(grep -c 'only told its limit' crowd)"
 }
 
-# The package's member is the old cluster, and a copy of it is the new one.
-follows() {
-    local new=(--endpoints 127.0.0.1:2479) both peer=http://127.0.0.1:2480
-    both=(--old 127.0.0.1:2379 "${new[@]}")
-    check "no follower or relay starts by itself" "" "$(pgrep -f 'quorate ctl follow')"
-    # The data of the earlier checks would only slow the copy down.
-    echo QUORATE_DATA_DIR=/srv/old >>/etc/default/quorate
-    install -d -o quorate -m 700 /srv/old
-    systemctl restart quorate
-    ctl put key first >/dev/null
-    ctl snapshot save copy.db >/dev/null
-    quorate snapshot restore copy.db --follow --name copy --data-dir "$scratch/data" \
-        --initial-advertise-peer-urls $peer --initial-cluster copy=$peer >/dev/null
-    launch copy quorate start --name copy --data-dir "$scratch/data" --listen-peer-urls $peer --listen-client-urls http://127.0.0.1:2479
-    # The follower needs its TMPDIR to carry a password over.
-    ctl user add reader:secret >/dev/null
-    echo "FLAGS=${both[*]}" >/etc/default/quorate-follow-run
-    echo "FLAGS=${both[*]} --listen 127.0.0.1:2579" >/etc/default/quorate-follow-relay
-    systemctl --quiet enable --now quorate-follow@{run,relay}
-    await first value --endpoints 127.0.0.1:2579
-    check "the relay's unit passes a write on" OK "$(ctl --endpoints 127.0.0.1:2579 put key second)"
-    await second value "${new[@]}"
-    await reader ctl "${new[@]}" user list
-    check "the follower's unit copies it, and a user" "second reader" "$(value "${new[@]}") $(ctl "${new[@]}" user list)"
-    dpkg --remove quorate >/dev/null
-    check "a removal stops and disables both" "" "$(pgrep -f 'quorate ctl follow'; find /etc/systemd/system -name 'quorate-follow@*')"
-    finish copy KILL
-}
-
 reinstall() {
     dpkg --purge quorate >/dev/null
     rm -rf /var/lib/quorate /etc/quorate /etc/systemd/system/quorate.service.d
@@ -244,7 +215,6 @@ backs_up
 recovers
 mounts_late
 keeps_to_its_memory
-follows
 installs_cluster_file
 recovers_with_cluster_file
 moves_to_tls

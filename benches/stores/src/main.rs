@@ -5,7 +5,7 @@ mod in_process;
 mod machines;
 #[rustfmt::skip]
 #[allow(clippy::all, reason = "the released file must not change")]
-#[path = "../../../tests/released/programs/shop/sqlite.rs"]
+#[path = "../../../tests/released/sqlite_adapter.rs"]
 mod old_adapter;
 mod shared;
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use humantime::format_duration;
 use quorate_node::health::{Cause, Effect, Finding, MemberHealth, Verdict};
-use quorate_raft::{Index, MemberKind, NodeId, Status};
+use quorate_raft::{MemberKind, NodeId, Status};
 
 /// What one member knows about the backup settings of the others.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl Peer {
         match reported {
             // A member with a longer retention period must not lose its veto by becoming unreachable.
             None => self,
-            // Keep the original time, or a member on an older release would block expiry forever.
+            // Keep the original time, or a member that never finishes starting would block expiry forever.
             Some(Self::Unknown(_)) if matches!(self, Self::Unknown(_)) => self,
             Some(reported) => reported,
         }
@@ -100,9 +100,9 @@ impl Agreement {
     pub(crate) fn observe(&mut self, verdict: &Verdict, status: &Status, now: Duration) {
         let previous_peers = self.peers.take().unwrap_or_default();
         // If this member is not in the verdict, the membership counts as unknown, which pauses expiry.
-        let Some(own) = verdict.members.get(&status.id) else {
+        if !verdict.members.contains_key(&status.id) {
             return;
-        };
+        }
 
         // The map is rebuilt, so that a removed member neither blocks expiry nor counts toward the majority.
         let mut peers = BTreeMap::new();
@@ -115,7 +115,7 @@ impl Agreement {
             let previous = previous_peers.get(&node).copied().unwrap_or(Peer::Unknown(now));
             // Without a recent report, all fields are empty. Comparing them would turn `Differs` into `Unknown`.
             let report = verdict.members.get(&node).filter(|member| member.has_report);
-            let reported = report.map(|member| self.compare(own, member, now));
+            let reported = report.map(|member| self.compare(member, now));
             peers.insert(node, previous.updated(reported));
         }
         self.peers = Some(peers);
@@ -123,13 +123,13 @@ impl Agreement {
 
     /// Returns `Agrees` only if every setting is known and equal. A different URL, key or auto-restore setting does not
     /// change what has expired, but shows that one of the two configurations is wrong or outdated.
-    fn compare(&self, own: &MemberHealth, peer: &MemberHealth, now: Duration) -> Peer {
+    fn compare(&self, peer: &MemberHealth, now: Duration) -> Peer {
         match peer.backup.url_checksum {
-            None if ignores_backup(own, peer) => return Peer::Differs(Difference::NoBackup),
+            None if peer.uptime >= STARTUP_GRACE => return Peer::Differs(Difference::NoBackup),
             Some(url_checksum) if url_checksum != self.url_checksum => return Peer::Differs(Difference::Url),
             None | Some(_) => {}
         }
-        // Releases before 0.2.2 omit the remaining settings, whose default values must not be compared.
+        // A peer that is starting has not reported its settings yet.
         let Some(retention_seconds) = peer.backup.retention_seconds else {
             return Peer::Unknown(now);
         };
@@ -194,18 +194,9 @@ impl Agreement {
     }
 }
 
-/// Whether a peer that reports no backup URL really has none. Release 0.2.0 never reports its URL, but if it has one,
-/// it soon repeats the leader's archived index.
-fn ignores_backup(own: &MemberHealth, peer: &MemberHealth) -> bool {
-    // `archived_index` is the highest log index that a member knows to be backed up. Zero is normal before the first
-    // backup and just after the peer starts, and must not then cause a warning and a veto.
-    let should_know_index = own.archived_index > Index::ZERO && peer.uptime >= STARTUP_GRACE;
-    should_know_index && peer.archived_index == Index::ZERO
-}
-
 /// Long enough for a repair or a rolling upgrade, at the cost of one additional day of history in the bucket.
 const UNKNOWN_BLOCKS_FOR: Duration = Duration::from_secs(86_400);
-/// Ample time for a starting member to receive one of the leader's reports, which are sent four times per second.
+/// Ample time for a starting member to report its backup settings.
 const STARTUP_GRACE: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

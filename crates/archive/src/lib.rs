@@ -64,7 +64,6 @@ mod expiry;
 pub mod fuzzing;
 mod head;
 mod history;
-mod key_line;
 mod keys;
 mod log_prefix;
 mod loops;

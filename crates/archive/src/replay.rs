@@ -22,10 +22,9 @@ mod log;
 use std::io;
 use std::sync::Arc;
 
-use quorate_node::Machine;
 use quorate_node::apply::CurrentCommand;
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::contract::CommandId;
+use quorate_node::contract::{CommandId, Machine};
 use quorate_node::replay::Replay;
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_raft::{Configuration, EntryId};

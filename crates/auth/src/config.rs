@@ -183,28 +183,9 @@ impl fmt::Display for TokenKind {
     }
 }
 
-/// Parses a duration in Go's format with whole numbers: `1h30m`, `300s`, `500ms`. Returns `None` if it is
-/// malformed or zero.
+/// Parses a duration such as `1h30m`. Returns `None` if it is malformed or zero.
 fn duration(text: &str) -> Option<Duration> {
-    let mut total = Duration::ZERO;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let (number, after) = rest.split_at(digits);
-        let letters = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
-        let (unit, after) = after.split_at(letters);
-        let number: u64 = number.parse().ok()?;
-        let part = match unit {
-            "ms" => Duration::from_millis(number),
-            "s" => Duration::from_secs(number),
-            "m" => Duration::from_secs(number.checked_mul(60)?),
-            "h" => Duration::from_secs(number.checked_mul(3600)?),
-            _ => return None,
-        };
-        total = total.checked_add(part)?;
-        rest = after;
-    }
-    (!total.is_zero()).then_some(total)
+    humantime::parse_duration(text).ok().filter(|ttl| !ttl.is_zero())
 }
 
 const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(300);
@@ -217,6 +198,7 @@ mod tests {
     fn durations_are_read_as_go_writes_them() {
         let read = |text| duration(text).map(|duration| duration.as_millis());
         assert_eq!(read("1h30m"), Some(5_400_000));
+        assert_eq!(read("1.5h"), Some(5_400_000));
         assert_eq!(read("300s"), Some(300_000));
         assert_eq!(read("1500ms"), Some(1500));
         for wrong in [
@@ -226,7 +208,6 @@ mod tests {
             "0s",
             "5x",
             "-5s",
-            "1.5h",
             "99999999999999999999s",
             "18446744073709551615h",
         ] {

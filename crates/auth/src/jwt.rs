@@ -230,14 +230,15 @@ impl KeyFile<'_> {
     fn signing(&self, algorithm: Algorithm) -> Result<EncodingKey, AuthTokenError> {
         let family = algorithm.family();
         self.check_length(family)?;
+        let pem = quorate_tls::decode_text(&self.bytes);
         self.of(match family {
             Family::Hmac => EncodingKey::from_secret(&self.bytes),
-            Family::Rsa => EncodingKey::from_rsa_pem(&self.bytes),
-            Family::Ec => match PrivateSec1KeyDer::from_pem_slice(&self.bytes) {
+            Family::Rsa => EncodingKey::from_rsa_pem(pem.as_bytes()),
+            Family::Ec => match PrivateSec1KeyDer::from_pem_slice(pem.as_bytes()) {
                 Ok(key) => Ok(EncodingKey::from_ec_der(&to_pkcs8(&key, algorithm))),
-                Err(_) => EncodingKey::from_ec_pem(&self.bytes),
+                Err(_) => EncodingKey::from_ec_pem(pem.as_bytes()),
             },
-            Family::Ed => EncodingKey::from_ed_pem(&self.bytes),
+            Family::Ed => EncodingKey::from_ed_pem(pem.as_bytes()),
         })
     }
 
@@ -254,11 +255,12 @@ impl KeyFile<'_> {
 
     fn checking(&self, family: Family) -> Result<DecodingKey, AuthTokenError> {
         self.check_length(family)?;
+        let pem = quorate_tls::decode_text(&self.bytes);
         self.of(match family {
             Family::Hmac => DecodingKey::from_secret(&self.bytes),
-            Family::Rsa => DecodingKey::from_rsa_pem(&self.bytes),
-            Family::Ec => DecodingKey::from_ec_pem(&self.bytes),
-            Family::Ed => DecodingKey::from_ed_pem(&self.bytes),
+            Family::Rsa => DecodingKey::from_rsa_pem(pem.as_bytes()),
+            Family::Ec => DecodingKey::from_ec_pem(pem.as_bytes()),
+            Family::Ed => DecodingKey::from_ed_pem(pem.as_bytes()),
         })
     }
 

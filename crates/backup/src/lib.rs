@@ -12,7 +12,6 @@
 //! This crate is a part of `quorate-server`. What that crate does not re-export may change in any release.
 
 mod archived;
-pub mod compat;
 mod etcd_log;
 pub mod export;
 mod file;

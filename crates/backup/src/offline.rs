@@ -9,10 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate::backup::{Entries, Rebuild, Replay, Stopped, Unreadable, copy_records};
-use quorate::segments::Segments;
+use quorate::machine::segments::Segments;
+use quorate::members::Configuration;
+use quorate::raft::EntryId;
 use quorate::storage::ancestry::Ancestry;
 use quorate::storage::{OfflineDirectory, OfflineError, OsDisk, StorageError};
-use quorate::{Configuration, Entry, EntryId, MemberContext, NodeId, Payload};
+use quorate::{Entry, MemberContext, NodeId, Payload};
 use quorate_etcd_api::etcdserverpb::RangeRequest;
 use quorate_etcd_api::mvccpb::KeyValue;
 use quorate_kv::follow::FollowEntry;

@@ -6,8 +6,8 @@
 
 use prost::Message;
 use quorate::config::ClusterId;
+use quorate::raft::{EntryId, Index, Term};
 use quorate::storage::ancestry::Ancestry;
-use quorate::{EntryId, Index, Term};
 use quorate_bbolt::MAX_ANNOTATION_BYTES;
 
 /// The position of a state in the history of its cluster.

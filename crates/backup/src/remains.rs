@@ -9,8 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate::Payload;
+use quorate::members::Configuration;
+use quorate::raft::{EntryId, Index};
 use quorate::storage::OfflineDirectory;
-use quorate::{Configuration, EntryId, Index, Payload};
 use quorate_kv::{Command, Member, Proposal};
 
 use crate::offline::members;

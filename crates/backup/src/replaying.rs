@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use quorate::machine::segments::{self, Segments};
 use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
-use quorate::segments::{self, Segments};
-use quorate::{EntryId, Index};
+use quorate::raft::{EntryId, Index};
 use quorate_kv::follow::FollowEntry;
 use quorate_kv::{Error, Keyspace, LogEntry, Revision, Storage, WindowCheckpoint};
 

@@ -89,7 +89,7 @@ impl Keys {
         format!(
             "{note}\nTo delete all keys that have the same prefix as the benchmark keys, run the following \
              command with your connection flags: quorate ctl del --prefix {}",
-            quorate_ctl::output::shell_word(shared)
+            quorate_operations::terminal::output::shell_word(shared)
         )
     }
 

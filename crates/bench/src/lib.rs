@@ -11,7 +11,6 @@
 //! The load loop and the report know no protocol: [`measure`] runs any [`Workload`]. There is no warm-up and no
 //! comparison of runs; `benches/compare` does both.
 
-mod compat;
 mod connection;
 mod data;
 mod grpc;
@@ -30,7 +29,7 @@ pub use outcome::Answer;
 use crate::options::Format;
 use crate::workloads::Prepared;
 use anyhow::Context;
-use quorate_ctl::output;
+use quorate_operations::terminal::output;
 use std::sync::Arc;
 
 /// Runs one of the workloads for etcd's API, and prints its figures.

@@ -1,7 +1,8 @@
 //! The command line.
 
 use clap::{Args, Subcommand, ValueEnum};
-use quorate_ctl::{ClusterFlags, duration};
+use quorate_ctl::ClusterFlags;
+use quorate_operations::terminal::duration;
 use std::num::NonZeroU64;
 use std::time::Duration;
 

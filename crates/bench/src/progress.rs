@@ -4,7 +4,7 @@ use crate::load::Counters;
 use crate::options::{Format, Load};
 use crate::outcome::{micros, per_second};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use quorate_ctl::output;
+use quorate_operations::terminal::output;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 

@@ -19,16 +19,19 @@ use crate::settings_file::Settings;
 use crate::start::config_file;
 use crate::start::etcd_flags::{self, UnsupportedFlag};
 use crate::{
-    backup, called, credentials, dev, docs, init, install, kubernetes, lab, learn, man, member, migrate,
-    recover, secret, sim, snapshot, start, utl,
+    backup, called, credentials, dev, docs, init, install, kubernetes, man, member, migrate, recover, secret,
+    snapshot, start, utl,
 };
+#[cfg(feature = "laboratory")]
+use crate::{lab, learn, sim};
 use clap::builder::{Styles, ValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use quorate_ctl::completion;
 use quorate_ctl::definition::{boolean, with_go_booleans_everywhere, with_usage};
 use quorate_ctl::usage_error::{one_line, reason};
-use quorate_ctl::{completion, output};
+use quorate_operations::terminal::output;
 use std::any::TypeId;
 use std::collections::BTreeSet;
 use std::env;
@@ -102,10 +105,13 @@ pub(crate) enum Command {
     /// Benchmark the throughput and latency of a running cluster
     Bench(quorate_bench::Options),
     /// Test Quorate with simulated clocks, networks and disks
+    #[cfg(feature = "laboratory")]
     Sim(sim::Options),
     /// Explore a simulated cluster and inject faults in a browser
+    #[cfg(feature = "laboratory")]
     Lab(lab::Options),
     /// Learn Raft through interactive lessons in the terminal
+    #[cfg(feature = "laboratory")]
     Learn(learn::Options),
     /// Read or search the built-in manual
     Docs(docs::Options),

@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use comfy_table::{Table, presets};
 use futures::future::select_all;
-use quorate_ctl::output;
+use quorate_operations::terminal::output;
 use quorate_server::{DashboardMode, InitialCluster, Server, ServerConfig, StartError, Url};
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;

@@ -2,8 +2,8 @@
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use quorate_ctl::output;
 use quorate_lab::{Bugs, Choice, Guidance, Help, Lesson, Run, Script, Step, StepKind, Tracing, page};
+use quorate_operations::terminal::output;
 use std::{io, mem};
 
 /// The arguments of `quorate learn`.

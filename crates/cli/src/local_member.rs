@@ -19,10 +19,10 @@ use clap::Args;
 use quorate::config::Plaintext;
 use quorate::managed::Managed;
 use quorate::recovery::{self, Peer};
-use quorate_ctl::cluster_file::{ClusterFile, is_loopback_host};
-use quorate_ctl::output::shell_word;
 use quorate_operations::Invocation;
-use quorate_server::{ClusterState, ManagedServer, ServerConfig, StartOptions, Url};
+use quorate_operations::cluster_file::{ClusterFile, is_loopback_host};
+use quorate_operations::terminal::output::shell_word;
+use quorate_server::{ClusterState, ServerConfig, ServerProcess, StartOptions, Url};
 use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::process::geteuid;
@@ -48,7 +48,7 @@ pub(crate) struct Flags {
 #[derive(Clone)]
 pub(crate) struct LocalMember {
     /// Its name, absolute data directory, URLs and TLS files. Other settings may have their defaults. For a managed
-    /// member this is [`ManagedServer::config`], provided that the members file can be read.
+    /// member this is [`ServerProcess::config`], provided that the members file can be read.
     pub(crate) config: ServerConfig,
     /// Its backup and peer client certificate. The backup's key file has not been checked.
     pub(crate) options: StartOptions,
@@ -247,13 +247,14 @@ impl LocalMember {
     pub(crate) fn new(start: start::Options, data_dir: PathBuf) -> anyhow::Result<Self> {
         let mut member = start.into_local_member(data_dir)?;
         if member.cluster_file.is_some() {
-            // As in `ManagedServer::config`. The cluster file has already supplied the addresses.
+            // As in `ServerProcess::config`. The cluster file has already supplied the addresses.
             member.config.initial_cluster_state = ClusterState::New;
             return Ok(member);
         }
         // A member keeps running with an invalid members file, so that must not prevent a diagnosis.
         if let Some(file) = &member.members_file
-            && let Ok(managed) = ManagedServer::new(member.config.clone(), member.options.clone(), file)
+            && let Ok(managed) =
+                ServerProcess::new(member.config.clone(), member.options.clone(), Some(file.clone()))
         {
             member.config = managed.config();
         }

@@ -16,7 +16,9 @@ mod docs;
 mod init;
 mod install;
 mod kubernetes;
+#[cfg(feature = "laboratory")]
 mod lab;
+#[cfg(feature = "laboratory")]
 mod learn;
 mod local_member;
 mod logging;
@@ -32,6 +34,7 @@ mod reset_root_password;
 mod secret;
 mod selection;
 mod settings_file;
+#[cfg(feature = "laboratory")]
 mod sim;
 mod snapshot;
 mod start;
@@ -42,9 +45,9 @@ mod utl;
 
 use crate::args::Command;
 use anyhow::Context;
-use quorate_ctl::{completion, output, usage_error};
+use quorate_ctl::{completion, usage_error};
 use quorate_operations::privileges;
-use quorate_operations::terminal::describe;
+use quorate_operations::terminal::{describe, output};
 use std::ffi::OsString;
 use std::future::Future;
 use std::process::ExitCode;
@@ -80,8 +83,11 @@ fn main() -> ExitCode {
         Command::Utl(options) => block_on(utl::run(options)),
         Command::Kubernetes { action } => block_on(kubernetes::run(action)),
         Command::Bench(options) => block_on(quorate_bench::run(options)),
+        #[cfg(feature = "laboratory")]
         Command::Sim(options) => sim::run(options),
+        #[cfg(feature = "laboratory")]
         Command::Lab(options) => block_on(lab::run(options)),
+        #[cfg(feature = "laboratory")]
         Command::Learn(options) => learn::run(&options),
         Command::Docs(options) => docs::run(&options),
         Command::Completion(options) => completion::run(&options, args::definition()),

@@ -5,7 +5,6 @@ use quorate::backup::Freshness;
 use quorate_ctl::{Program, StatusOutput};
 use quorate_etcd_api::etcdserverpb::SnapshotResponse;
 use quorate_etcd_api::mvccpb::KeyValue;
-use quorate_replicator::SnapshotStore;
 use std::path::{Path, PathBuf};
 use tonic::Streaming;
 
@@ -31,10 +30,6 @@ impl Program for Quorate {
         Ok(snapshot::download(stream, to, member, Freshness::Current)
             .await?
             .is_some())
-    }
-
-    async fn password_hashes(stream: Streaming<SnapshotResponse>) -> anyhow::Result<Vec<(String, String)>> {
-        Ok(snapshot::Downloads::temporary().password_hashes(stream).await?)
     }
 
     async fn restore(options: Self::Restore) -> anyhow::Result<()> {

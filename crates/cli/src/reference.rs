@@ -51,7 +51,7 @@ fn help_text_is_escaped_in_tables() {
 /// Compares each generated block with the text between its markers in the page, or rewrites the page.
 fn check_page(name: &str, blocks: &[(&str, String)]) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("manual/6-reference")
+        .join("../../docs/6-reference")
         .join(name);
     let written = std::fs::read_to_string(&file).unwrap();
     let mut text = written.clone();

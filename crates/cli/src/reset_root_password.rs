@@ -2,7 +2,8 @@
 
 use crate::local_member;
 use anyhow::Context;
-use quorate_ctl::{login, output};
+use quorate_ctl::login;
+use quorate_operations::terminal::output;
 
 /// Reads the new password, and sets it through the member on this machine.
 pub(crate) async fn run(flags: local_member::Flags) -> anyhow::Result<()> {

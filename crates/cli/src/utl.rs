@@ -4,7 +4,8 @@
 use crate::snapshot;
 use anyhow::ensure;
 use clap::{Args, Subcommand};
-use quorate_ctl::{StatusOutput, output};
+use quorate_ctl::StatusOutput;
+use quorate_operations::terminal::output;
 use std::path::PathBuf;
 
 /// The arguments of `etcdutl`.

@@ -1,9 +1,9 @@
 //! `quorate completion`: scripts that make shells complete our commands and flags.
 
-use crate::output;
 use clap::Args;
 use clap::builder::{Resettable, Str};
 use clap_complete::{Shell, generate};
+use quorate_operations::terminal::output;
 
 /// The arguments of `quorate completion`.
 #[derive(Args)]

@@ -10,7 +10,7 @@ use super::failure::{self, Failure, code};
 use super::flags::Global;
 use crate::endpoint::{Target, Tls, cause, staggered, target, without_user};
 use crate::login::{AuthenticatedChannel, Token, is_outage, login_request};
-use crate::{output, terminal};
+use crate::terminal;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -24,6 +24,7 @@ use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
 use quorate_etcd_api::etcdserverpb::{
     PutRequest, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
 };
+use quorate_operations::terminal::output;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::error::Elapsed;

@@ -1,4 +1,4 @@
-//! Connects the replicator of a live migration to its clusters. The items of this module may change in any release.
+//! Connects the replicator of a live migration to its clusters.
 
 use crate::connection::{ADMIN_AGENT, Credentials, MIN_KEEPALIVE_TIME, set_up};
 use crate::endpoint::{self, Socket, Target, Tls, TlsFlags, cause, without_user};
@@ -106,7 +106,7 @@ where
     Cluster::new(Side::New, Rc::new(dialer), vec![Address::direct(LOCAL_URL)])
 }
 
-/// Returns a client for `quorate ctl follow`.
+/// Returns a client for the cluster that the flags of `quorate ctl` name.
 pub(crate) fn of_global(
     side: Side,
     flags: &Global,
@@ -240,17 +240,12 @@ impl Connector for Dialer {
         })
     }
 
-    fn log_in<'a>(
-        &'a self,
-        channel: Channel,
-        user: Option<(&'a str, &'a str)>,
-    ) -> LocalBoxFuture<'a, Result<Token, Status>> {
+    fn log_in(&self, channel: Channel) -> LocalBoxFuture<'_, Result<Token, Status>> {
         Box::pin(async move {
-            let (name, password) = match (user, &self.credentials) {
-                (Some(user), _) => user,
-                (None, Some(Credentials::Password { name, password })) => (name.as_str(), password.as_str()),
-                (None, Some(Credentials::Token(token))) => return Ok(Token(Some(token.clone()))),
-                (None, None) => return Ok(Token::default()),
+            let (name, password) = match &self.credentials {
+                Some(Credentials::Password { name, password }) => (name, password),
+                Some(Credentials::Token(token)) => return Ok(Token(Some(token.clone()))),
+                None => return Ok(Token::default()),
             };
             login::authenticate(channel, name, password).await.map(Token)
         })

@@ -1,8 +1,8 @@
 //! Failures of `quorate ctl`, with etcdctl's exit codes and texts.
 
 use crate::endpoint::cause;
-use crate::output::StdoutClosed;
 use quorate_etcd_api::EtcdError;
+use quorate_operations::terminal::output::StdoutClosed;
 use std::error::Error;
 use std::fmt;
 use tonic::{Code, Status};

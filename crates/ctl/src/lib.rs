@@ -16,7 +16,7 @@
 //! `connection`, prints the answers by `print`, and ends with a `failure` if it has to.
 //!
 //! The public modules are what all clients on a command line need. The program's other commands use them too:
-//! [`ClusterFlags`], [`endpoint`] and [`login`] reach a cluster, [`output`] prints, [`list`] and [`duration`] parse values of flags.
+//! [`ClusterFlags`], [`endpoint`] and [`login`] reach a cluster, and [`list`] parses values of flags.
 
 pub mod admin;
 mod args;
@@ -51,13 +51,12 @@ pub use cluster_flags::ClusterFlags;
 pub use commands::{BackupQuery, Options, StatusOutput, UndoTarget, member_name};
 pub use flags::{conflict, variable};
 pub use help::long_help;
-pub use quorate_operations::cluster_file;
-pub use quorate_operations::terminal::{Table, duration, interrupt, moment, output};
 
 use clap::Args;
 use failure::{Failure, code};
 use quorate_etcd_api::etcdserverpb::SnapshotResponse;
 use quorate_etcd_api::mvccpb::KeyValue;
+use quorate_operations::terminal::output;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tonic::Streaming;
@@ -98,17 +97,6 @@ pub trait Program {
         _member: &str,
     ) -> impl Future<Output = anyhow::Result<bool>> {
         async { anyhow::bail!("this binary does not support saving snapshots") }
-    }
-
-    /// Reads the users that have a password, each with its hash, from the snapshot that a member sends.
-    ///
-    /// # Errors
-    ///
-    /// If it is incomplete, or there is no room for it.
-    fn password_hashes(
-        _stream: Streaming<SnapshotResponse>,
-    ) -> impl Future<Output = anyhow::Result<Vec<(String, String)>>> {
-        async { anyhow::bail!("this binary does not support reading snapshots") }
     }
 
     /// Reads some keys of a state in a continuous backup. Returns its revision, and the keys in their order.

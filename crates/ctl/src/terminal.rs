@@ -1,8 +1,8 @@
 //! Reads passwords and lines from standard input.
 
 use super::failure::Failure;
-use crate::output;
 use anyhow::Context;
+use quorate_operations::terminal::output;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use std::io::{self, BufRead, IsTerminal, Write};
 

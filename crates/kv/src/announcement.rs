@@ -1,8 +1,5 @@
 //! The announcement: a command by which a member publishes its name and addresses, the features it understands,
 //! and its part in a comparison of states.
-//!
-//! Members of release 0.1.0 read an announcement as [`Command::PublishMember`](crate::Command::PublishMember) and
-//! ignore the other fields. So it may be proposed whatever releases the other members run.
 
 use crate::{Member, Revision};
 
@@ -47,53 +44,13 @@ pub struct StateHash {
     pub hash: u32,
 }
 
-/// A capability that members of earlier releases lack.
+/// The kinds of log entries that a member understands, one bit for each. Unknown bits are kept.
 ///
-/// A new feature gets the next free number and is added to [`Features::OWN`]. Numbers are bits of [`Features`], so
-/// they are never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Feature {
-    /// The member answers [`StateCheck::Compare`] with the hash of its state.
-    StateHash = 0,
-    /// The member applies [`LogEntry::Expiries`](crate::LogEntry::Expiries).
-    ExpiryBatches = 1,
-    /// The member applies a [`FollowEntry`](crate::follow::FollowEntry).
-    Following = 2,
-    /// The member's lease time stops when checkpoints do, which
-    /// [`LeaseClock::guaranteed_ttl`](crate::LeaseClock::guaranteed_ttl) relies on. It also opens the renewal
-    /// windows of a [`WindowCheckpoint`](crate::WindowCheckpoint).
-    BoundedLeaseTime = 3,
-    /// The member stores a pairing's [`Takeover`](crate::follow::Takeover), and loads another cluster's snapshot
-    /// through the log.
-    Takeover = 4,
-}
-
-/// The set of features that a member understands. Bits that this release has no name for are kept.
+/// Every release that can run beside this one has all of them, so no decision here reads them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Features(pub(crate) u64);
+pub struct Features(pub u64);
 
 impl Features {
-    /// The features of release 0.1.0, whose members announce none.
-    pub const NONE: Features = Features(0);
-
-    /// The features of this release.
-    pub const OWN: Features = Features::NONE
-        .with(Feature::StateHash)
-        .with(Feature::ExpiryBatches)
-        .with(Feature::Following)
-        .with(Feature::BoundedLeaseTime)
-        .with(Feature::Takeover);
-
-    /// Returns this set with one more feature.
-    #[must_use]
-    pub const fn with(self, feature: Feature) -> Features {
-        Features(self.0 | 1 << feature as u32)
-    }
-
-    /// True if the set has the feature.
-    #[must_use]
-    pub const fn has(self, feature: Feature) -> bool {
-        self.0 & 1 << feature as u32 != 0
-    }
+    /// The features of this release. A leader of release 0.2.3 proposes some entries only if all members announce them.
+    pub const OWN: Features = Features(0b1_1111);
 }

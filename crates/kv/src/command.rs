@@ -45,8 +45,7 @@ pub enum Command {
         /// The leases.
         ids: Vec<LeaseId>,
     },
-    /// Publish a member's name and addresses, as release 0.1.0 does. Such a member understands no
-    /// [`Feature`](crate::Feature).
+    /// Publish a member's name and addresses, as in the logs of release 0.1.0.
     PublishMember(Member),
     /// Publish a member's name, addresses and features, and its part in a comparison of states.
     Announce(Announcement),

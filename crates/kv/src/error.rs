@@ -5,8 +5,8 @@ use thiserror::Error;
 
 use crate::{LeaseId, Revision};
 
-/// The message of [`Error::StaleFollower`]. It is part of the protocol and must not be reworded: `quorate ctl follow`,
-/// including released versions, recognizes the error by this suffix of the gRPC status message.
+/// The message of [`Error::StaleFollower`]. It is part of the protocol and must not be reworded: the replicator, also
+/// that of the previous release, recognizes the error by this suffix of the gRPC status message.
 const STALE_FOLLOWER: &str = "the follower's request is out of date";
 
 pub(crate) const INCOMPLETE: &str = "this replica's data is incomplete until it has loaded a snapshot of the \
@@ -55,7 +55,7 @@ pub enum Error {
     /// The cluster follows another one: see [`crate::follow`].
     #[error(
         "this cluster is read-only because it is part of a live migration: send writes to the other \
-         cluster, or run `quorate ctl follow status` to check the migration"
+         cluster, or run `quorate status` to check the migration"
     )]
     Closed,
     /// A follower's request was made for another epoch or revision.

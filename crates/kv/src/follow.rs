@@ -5,14 +5,14 @@
 //! - When the fence is lifted, all lease TTLs are reset, because the keyspace has not seen the renewals.
 //!
 //! The keyspace enforces the epoch and the fence, and protects a takeover and its [load](crate::load). It only stores the
-//! other fields, for the replicator. The items of this module may change in any release.
+//! other fields, for the replicator.
 
 use bytes::Bytes;
 use prost::{Enumeration, Message};
 
 use crate::load::{LoadEntry, LoadState};
 use crate::wire::{FORMAT_OF_FOLLOWER, FORMAT_OF_TAKEOVER};
-use crate::{AuthCommand, Command, DecodeError, Error, Feature, Keyspace, Revision};
+use crate::{AuthCommand, Command, DecodeError, Error, Keyspace, Revision};
 
 /// The state of two clusters of which one replicates the other. The default is that of a cluster without a partner.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
@@ -62,7 +62,7 @@ pub struct Pairing {
     /// The reason why the last cutover or rollback was aborted.
     #[prost(string, optional, tag = "15")]
     pub refusal: Option<String>,
-    /// Present if proxies fence the old cluster. Without it, `quorate ctl follow` fences that cluster from within.
+    /// The proxies that fence the old cluster. Absent in a pairing that `quorate ctl follow` stored, up to release 0.2.3.
     #[prost(message, optional, boxed, tag = "16")]
     pub takeover: Option<Box<Takeover>>,
 }
@@ -195,6 +195,12 @@ impl Pairing {
         !matches!(self.phase(), Phase::Unpaired | Phase::Ended)
     }
 
+    /// True if the migration has no proxies, and is unfinished or has left this cluster fenced. It can only be ended.
+    #[must_use]
+    pub fn lacks_takeover(&self) -> bool {
+        self.takeover.is_none() && (self.is_active() || self.is_closed)
+    }
+
     /// The number of revisions that the replica lacked at the last heartbeat.
     #[must_use]
     pub fn lag(&self) -> i64 {
@@ -223,7 +229,6 @@ impl Pairing {
     }
 }
 
-#[doc(hidden)]
 impl Keyspace {
     /// The pairing, if this cluster has ever had one.
     #[must_use]
@@ -235,11 +240,6 @@ impl Keyspace {
     #[must_use]
     pub fn is_pristine(&self) -> bool {
         self.revision() == Revision::FIRST && self.leases().next().is_none() && self.auth.is_unchanged()
-    }
-
-    /// Fences the initial state of a cluster that will be a replica.
-    pub fn close(&mut self) {
-        self.pairing.get_or_insert_default().is_closed = true;
     }
 
     /// Begins to apply an entry. Returns the commands for [`Self::apply_followed`].
@@ -285,7 +285,6 @@ impl Keyspace {
             (None, None) => {}
             // A cluster that was migrated with a takeover may take part in another migration later.
             (Some(current), None) if is_active && !current.needs_takeover() => {}
-            // Release 0.2.1 drops the fields that it does not know when it rewrites a pairing.
             (Some(_), None) => return Err(Error::InvalidPairing(TAKEOVER_DROPPED)),
             (Some(current), Some(takeover)) => takeover.load = current.load(),
             (None, Some(takeover)) => {
@@ -345,17 +344,7 @@ impl FollowEntry {
         self.load.is_some() || self.commands.iter().any(Command::may_grow)
     }
 
-    /// The feature that a member needs to apply the entry.
-    #[must_use]
-    pub fn required_feature(&self) -> Feature {
-        if has_takeover(self.pairing.as_ref()) || self.load.is_some() {
-            Feature::Takeover
-        } else {
-            Feature::Following
-        }
-    }
-
-    /// Encodes the entry. Only members with [`Self::required_feature`] can read it.
+    /// Encodes the entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let message = EntryMessage {
@@ -415,7 +404,7 @@ struct EntryMessage {
 }
 
 impl EntryMessage {
-    /// Loads and takeovers have their own format, because release 0.2.1 would ignore these fields and diverge.
+    /// Entries with a load or a takeover have a later format than the others.
     fn format(&self) -> u8 {
         if self.load.is_some() || has_takeover(self.pairing.as_ref()) {
             FORMAT_OF_TAKEOVER

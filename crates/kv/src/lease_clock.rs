@@ -242,7 +242,7 @@ impl LeaseClock {
     /// that is less than a second or not known.
     ///
     /// The result holds from any moment at which no member had applied more than `keyspace`, such as the start of a
-    /// linearizable read. All members must have [`crate::Feature::BoundedLeaseTime`].
+    /// linearizable read.
     #[must_use]
     pub fn guaranteed_ttl(&self, keyspace: &Keyspace, id: LeaseId) -> Option<i64> {
         let timer = self.leases.get(&id)?;

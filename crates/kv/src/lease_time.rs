@@ -178,8 +178,7 @@ pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The most lease time between two checkpoints: their interval, and a margin for variations in commit latency.
 ///
-/// Members rely on each other to keep this bound: see [`crate::Feature::BoundedLeaseTime`]. Raising it requires a new
-/// feature.
+/// Members rely on each other to keep this bound, so it must not differ between adjacent releases.
 pub(crate) const MAX_GAP: Duration = Duration::from_millis(1250);
 
 const MIN_GRACE: Duration = Duration::from_millis(500);

@@ -30,11 +30,9 @@ mod budget;
 mod cache;
 mod check;
 mod command;
-mod compat;
 mod crc;
 mod deferred;
 mod error;
-#[doc(hidden)]
 pub mod follow;
 mod hash;
 mod history_parts;
@@ -47,7 +45,6 @@ mod lease;
 mod lease_clock;
 mod lease_time;
 mod listing;
-#[doc(hidden)]
 pub mod load;
 mod log;
 mod log_entry;
@@ -73,7 +70,7 @@ mod watch;
 mod wire;
 mod writer;
 
-pub use announcement::{Announcement, CheckReason, Feature, Features, StateCheck, StateHash};
+pub use announcement::{Announcement, CheckReason, Features, StateCheck, StateHash};
 pub use auth::{
     Access, AccessList, Action, AuthCommand, AuthRevision, AuthStatus, AuthStore, AuthSwitch, Caller,
     Credentials, EventTime, Login, PasswordHash, Permission, RoleName, TokenDigest, TokenEvent, TokenTable,
@@ -82,8 +79,6 @@ pub use auth::{
 pub use backup::{Backup, BackupBatch, BackupHead, BackupLimits, BackupUser, Version, VersionContent};
 pub use check::{MAX_TTL_SECS, MAX_TXN_DEPTH};
 pub use command::{AlarmAction, Command, Limits, RevokeCause};
-#[allow(deprecated)]
-pub use compat::*;
 pub use deferred::DeferredReads;
 pub use error::{Compacted, DecodeError, Error, RestoreError};
 pub use hash::{HashKv, HashProgress, HashStep};

@@ -14,7 +14,7 @@ pub enum LogEntry {
     /// One command.
     Proposal(Proposal),
     /// Leases that have expired, each with the epoch that expired. They end one after the other, each in a revision
-    /// of its own, as by [`Command::expiry`]. Only members with [`crate::Feature::ExpiryBatches`] can read it.
+    /// of its own, as by [`Command::expiry`].
     Expiries(Vec<(LeaseId, LeaseEpoch)>),
     /// A checkpoint, for [`Keyspace::apply_checkpoint`]. Earlier releases read it as a renewal of no leases.
     Checkpoint(LeaseCheckpoint),

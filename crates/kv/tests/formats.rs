@@ -35,7 +35,7 @@ fn announcements() -> Vec<(&'static str, Command)> {
     let announce = |state_check| {
         Command::Announce(Announcement {
             member: member(),
-            features: Features::NONE.with(Feature::StateHash),
+            features: Features(1),
             state_check,
         })
     };
@@ -248,13 +248,13 @@ fn what_members_understand_is_in_snapshots() {
     let mut keyspace = Keyspace::new();
     let announce = announcements().pop().unwrap().1;
     ok(&mut keyspace, announce);
-    let expected = [(MEMBER, Features::NONE.with(Feature::StateHash))];
+    let expected = [(MEMBER, Features(1))];
     assert!(keyspace.features().eq(expected));
     let written = snapshot(&mut keyspace, 100);
     let mut restored = restore(written).unwrap();
     assert!(restored.features().eq(expected) && restored.members().eq(keyspace.members()));
     ok(&mut restored, Command::PublishMember(member()));
-    let is_old = restored.features().eq([(MEMBER, Features::NONE)]);
+    let is_old = restored.features().eq([(MEMBER, Features::default())]);
     assert!(is_old, "that is a member of release 0.1.0");
 }
 

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use quorate_kv::Revision;
-use quorate_node::Failure;
 use quorate_node::apply::Respond;
+use quorate_node::driver::Failure;
 use quorate_raft::{EntryId, NodeId};
 
 use crate::Millis;

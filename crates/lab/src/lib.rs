@@ -86,7 +86,7 @@ macro_rules! from_errors {
 from_errors!(
     std::io::Error,
     quorate_node::apply::ApplyFailure,
-    quorate_node::machine::SnapshotError,
+    quorate_node::contract::SnapshotError,
     quorate_node::transfer::TransferError,
     quorate_node::storage::StorageError,
     quorate_node::member::StartFailure,

@@ -8,8 +8,7 @@ use quorate_kv::{
     Event, HistoryLimits, Keyspace, OpResponse, Proposal, Range, RangeResponse, Response, Revision, Snapshot,
     StreamId, TxnResponse, WatchConfig, WatchHub, WatchOutput, WatchSpec,
 };
-use quorate_node::Machine;
-use quorate_node::machine::{ApplyError, EncodeError, RestoreError, SnapshotError};
+use quorate_node::contract::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 use quorate_raft::EntryId;
 
 use crate::client::Reply;

@@ -2,8 +2,8 @@
 
 use quorate_kv::Range;
 use quorate_node::apply::{ApplyTask, Reading, Respond};
+use quorate_node::driver::{Failure, Ports};
 use quorate_node::storage::Backlog;
-use quorate_node::{Failure, Ports};
 use quorate_raft::{EntryId, Envelope, Event, Index, ReadLog, SendSnapshot, Write};
 
 use crate::client::{Caller, Reply};

@@ -7,12 +7,11 @@ use std::time::Duration;
 use quorate_node::admission::{Admission, Need, Objection};
 use quorate_node::apply::Applier;
 use quorate_node::codec::{Frame, Incarnation, StreamKind, Welcome, frame::ClusterId};
-use quorate_node::driver::InputOf;
+use quorate_node::driver::{Driver, DriverInput, InputOf};
 use quorate_node::member::{Member, Settings};
 use quorate_node::saver::{Saver, SaverOutput};
 use quorate_node::storage::{Identity, Opened, Options, Storage};
 use quorate_node::transfer::{Received, Receiver, Stream};
-use quorate_node::{Driver, DriverInput};
 use quorate_raft::{
     Config, Configuration, Entry, EntryId, GroupId, Index, Limits, MemberKind, Node, NodeId, Session, Status,
     Term, Write,
@@ -263,7 +262,7 @@ impl Process {
     pub(crate) fn welcome(&self, peer: NodeId) -> Welcome {
         let hello = self.admission.hello(peer, StreamKind::Messages);
         Welcome {
-            version: hello.version,
+            release: hello.release,
             incarnation: hello.incarnation,
             start: hello.start,
             origin: hello.origin,

@@ -36,10 +36,6 @@ pub enum Task {
     /// Sends the directive to the proxies until none is [lagging](Directive::lagging) or time is up. Ends with
     /// [`Outcome::Reported`]. It must never fail with [`Abort::Unreachable`], which a forced cutover waives.
     PauseClients,
-    /// Fences an old cluster that has no proxies, in the name of this epoch. Ends with [`Outcome::Frozen`].
-    Freeze,
-    /// Tries once to undo [`Task::Freeze`]. Ends with [`Outcome::Unfrozen`], whether or not that succeeds.
-    Unfreeze(Abort),
     /// Waits for the fenced source's requests in flight, and replicates and verifies its last revisions, leases and
     /// users. Ends with [`Outcome::Drained`]. It must fail if one of its writes to the old cluster has an unknown
     /// outcome, because that write could be applied after the rollback.
@@ -55,12 +51,8 @@ pub enum Outcome {
     Stored,
     /// The preflight check passed, and the lag is small.
     Prepared,
-    /// The proxies' answers. A pairing without proxies has none.
+    /// The proxies' answers.
     Reported(Reports),
-    /// The old cluster has confirmed its fence.
-    Frozen,
-    /// The attempt to lift that fence is over.
-    Unfrozen(Abort),
     /// The clusters were compared.
     Drained {
         /// The revision up to which they have the same contents.
@@ -108,7 +100,7 @@ pub enum Abort {
 #[must_use]
 pub fn take_over(found: &Pairing, id: u64) -> Pairing {
     assert!(
-        found.is_active(),
+        found.is_active() && found.takeover.is_some(),
         "epoch {} has no work for a replicator",
         found.epoch
     );
@@ -176,8 +168,7 @@ fn drain(pairing: &Pairing, outcome: Outcome) -> Decision {
         Outcome::Stored if is_source_fenced => Decision::Run(Task::Drain),
         Outcome::Stored => Decision::Run(Task::PauseClients),
         Outcome::Reported(reports) => fence_source(pairing, &reports),
-        Outcome::Frozen => Decision::Run(Task::Drain),
-        Outcome::Drained { .. } if lacks_proxies => abort_drain(pairing, Abort::NoProxies),
+        Outcome::Drained { .. } if lacks_proxies => Decision::Store(aborted(pairing, &Abort::NoProxies)),
         // The source was fenced before its revision was read, so that revision covers every acknowledged write.
         Outcome::Drained {
             verified,
@@ -186,13 +177,12 @@ fn drain(pairing: &Pairing, outcome: Outcome) -> Decision {
         } if verified == source && replica == source => {
             Decision::Store(advance(pairing, Phase::Settling, pairing.source().other()))
         }
-        Outcome::Drained { .. } => abort_drain(pairing, Abort::NotFenced),
+        Outcome::Drained { .. } => Decision::Store(aborted(pairing, &Abort::NotFenced)),
         // Only `Task::Drain` contacts the old cluster, so the proxies have confirmed the fence.
         Outcome::Failed(reason) if is_waived(pairing, &reason) => {
             Decision::Store(advance(pairing, Phase::Ended, Side::New))
         }
-        Outcome::Failed(reason) => abort_drain(pairing, reason),
-        Outcome::Unfrozen(reason) => Decision::Store(aborted(pairing, &reason)),
+        Outcome::Failed(reason) => Decision::Store(aborted(pairing, &reason)),
         Outcome::Prepared | Outcome::Settled => {
             unreachable!("no task of the phase Draining ends with {outcome:?}")
         }
@@ -200,35 +190,23 @@ fn drain(pairing: &Pairing, outcome: Outcome) -> Decision {
 }
 
 fn fence_source(pairing: &Pairing, reports: &Reports) -> Decision {
+    let directive = Directive::of(pairing).expect("a replicator only takes over a pairing with proxies");
     if pairing.source() == Side::New {
         // The new cluster fences its own clients, but only the proxies can stop the delayed writes of earlier epochs
         // from reaching the old cluster. The fence of an interrupted forced rollback stops those writes too.
-        let lagging = Directive::of(pairing).map_or_else(Vec::new, |directive| directive.lagging(reports));
+        let lagging = directive.lagging(reports);
         if !lagging.is_empty() {
-            return abort_drain(pairing, Abort::Unconfirmed(lagging));
+            return Decision::Store(aborted(pairing, &Abort::Unconfirmed(lagging)));
         }
         let mut fenced = advance(pairing, Phase::Draining, Side::New);
         fenced.is_closed = true;
         return Decision::Store(fenced);
     }
-    let Some(directive) = Directive::of(pairing) else {
-        return Decision::Run(Task::Freeze);
-    };
     let unconfirmed = directive.unconfirmed(reports);
     if unconfirmed.is_empty() {
         Decision::Run(Task::Drain)
     } else {
-        abort_drain(pairing, Abort::Unconfirmed(unconfirmed))
-    }
-}
-
-fn abort_drain(pairing: &Pairing, reason: Abort) -> Decision {
-    // No other replicator can commit this epoch. So a frozen cluster need not wait for the new one, which may be down.
-    let may_be_frozen = pairing.takeover.is_none() && pairing.source() == Side::Old;
-    if may_be_frozen {
-        Decision::Run(Task::Unfreeze(reason))
-    } else {
-        Decision::Store(aborted(pairing, &reason))
+        Decision::Store(aborted(pairing, &Abort::Unconfirmed(unconfirmed)))
     }
 }
 

@@ -23,7 +23,7 @@ pub enum Refusal {
     AlreadySource(Side),
     /// The pairing does not use proxies.
     #[error(
-        "this migration was started with `quorate ctl follow run`; continue it with `quorate ctl follow`"
+        "this migration has no proxies, because an earlier release started it; end it with `quorate migrate finish`"
     )]
     NoTakeover,
     /// Nothing would fence the old cluster.
@@ -38,6 +38,11 @@ pub enum Refusal {
     /// An operator tried to abandon every proxy after a cutover, when no other one can register.
     #[error("a rollback needs at least one proxy; start one of them, or finish the migration")]
     LastProxy,
+    /// A new proxy cannot register, because the others may still be paused for a rollback.
+    #[error(
+        "no registered proxy confirms that etcd is the source; start one of them, or pass --assume-no-forced-rollback if they are down and stay down"
+    )]
+    NoProxyConfirms,
     /// Two proxies claim the same member.
     #[error("member {0:?} already has a proxy at another address; stop that proxy and abandon it first")]
     DuplicateProxy(String),
@@ -88,6 +93,23 @@ pub fn register(current: &Pairing, proxy: Proxy) -> Result<Pairing, Refusal> {
         None => proxies.push(proxy),
     }
     Ok(next)
+}
+
+/// Checks that another proxy may [`register`] beside those in `current`.
+///
+/// After a recovery, a proxy that has missed the end of a rollback asks only the proxies that it knows. One of them
+/// must know the outcome, or it would send its clients to the recovered cluster while the new proxy uses the old one.
+///
+/// # Errors
+/// If there are proxies, and none of them reports that the old cluster is the source.
+pub fn check_source_is_known(current: &Pairing, reports: &Reports) -> Result<(), Refusal> {
+    let proxies = &current.takeover.as_ref().ok_or(Refusal::NoTakeover)?.proxies;
+    let knows_source = |proxy: &Proxy| matches!(reports.get(&proxy.name), Some(Contact::Reached(it)) if it.source() == Side::Old);
+    if proxies.is_empty() || proxies.iter().any(knows_source) {
+        Ok(())
+    } else {
+        Err(Refusal::NoProxyConfirms)
+    }
 }
 
 /// Removes proxies, so that a cutover or rollback does not wait for them. The operator asserts that they are down, and
@@ -146,6 +168,28 @@ pub fn finish(current: &Pairing, abandoned: &[String], reports: &Reports) -> Res
     let mut next = advance(current, Phase::Ended, current.source());
     next.refusal = None;
     Ok(next)
+}
+
+/// Ends a [migration without proxies](Pairing::lacks_takeover), and unfences the cluster that stores the result.
+///
+/// The replicator of an earlier release may still run, with its own pairing in the other cluster. It stops when it finds
+/// a later epoch than its own, so the epoch jumps far ahead.
+#[must_use]
+pub fn finish_without_proxies(current: &Pairing) -> Pairing {
+    assert!(current.lacks_takeover(), "epoch {} has proxies", current.epoch);
+    let source = if current.is_closed {
+        current.source().other()
+    } else {
+        current.source()
+    };
+    Pairing {
+        epoch: current.epoch + (1 << 16),
+        is_closed: false,
+        source: source.into(),
+        phase: Phase::Ended.into(),
+        refusal: None,
+        ..current.clone()
+    }
 }
 
 pub(crate) fn check_confirmed(

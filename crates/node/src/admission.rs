@@ -1,7 +1,8 @@
 //! Decides in a handshake whether to admit a peer. It must be a member, still use its original data directory, and
 //! still have all that it has acknowledged.
 //!
-//! - Nothing is recorded about a non-member, nor about a caller that does not answer at its member's address.
+//! - Nothing is recorded about a non-member, a peer whose release is too old, or a caller that does not answer at its
+//!   member's address.
 //! - The random id of a peer's directory (its incarnation) is stored durably before the peer is admitted.
 //! - The members of a cluster that an operator has recovered tell the old cluster's members of the recovery, and those
 //!   that have no leader then stop.
@@ -14,9 +15,10 @@ use std::sync::Arc;
 use quorate_raft::{NodeId, RoleKind, Status};
 use quorate_wal::Disk;
 
-use crate::codec::frame::{self, ClusterId, Hello};
+use crate::codec::frame::{ClusterId, Hello};
 use crate::codec::{
-    Incarnation, Inquiry, Introduction, MemberContext, Origin, Refusal, StartRecord, StreamKind, Welcome,
+    Incarnation, Inquiry, Introduction, MemberContext, Origin, Refusal, Release, StartRecord, StreamKind,
+    TooOld, Welcome,
 };
 use crate::founding::{Founding, OriginError};
 use crate::roster::Roster;
@@ -56,8 +58,10 @@ pub struct Admission {
 pub enum Objection {
     /// The owner has something to do first.
     Need(Need),
-    /// It speaks no common version of the protocol, or wants another cluster or node.
+    /// It wants another cluster or node.
     Misdirected(Refusal),
+    /// Its release cannot run beside this one.
+    TooOld(TooOld),
     /// It is no member, as far as the roster knows.
     Stranger(Refusal),
     /// It may be running on a copy of the member's data directory.
@@ -84,13 +88,6 @@ pub enum Need {
 /// The reason why a connection is not meant for this node. The message is sent to the caller.
 #[derive(Debug, thiserror::Error)]
 enum Mismatch {
-    #[error(
-        "protocol version mismatch: the connecting node supports versions {oldest} to {newest}, \
-         but the receiving node supports {} to {}",
-        frame::OLDEST_VERSION,
-        frame::VERSION
-    )]
-    Version { oldest: u32, newest: u32 },
     #[error(
         "cluster ID mismatch: the connecting node belongs to cluster {theirs}, but the receiving node \
          belongs to cluster {ours}"
@@ -135,8 +132,7 @@ impl Admission {
     #[must_use]
     pub fn hello(&self, to: NodeId, stream: StreamKind) -> Hello {
         Hello {
-            version: frame::VERSION,
-            oldest_version: frame::OLDEST_VERSION,
+            release: Some(Release::OWN),
             cluster: self.identity.cluster,
             from: self.identity.node,
             to,
@@ -164,6 +160,7 @@ impl Admission {
                 ..Refusal::because(mismatch.to_string())
             })
         })?;
+        check_release(hello.release)?;
 
         let peer = hello.from;
         if !roster.admits(peer) {
@@ -193,7 +190,7 @@ impl Admission {
         self.check_origin(peer, hello.origin)?;
         self.meet(peer, hello.incarnation, start)?;
         Ok(Welcome {
-            version: hello.version.min(frame::VERSION),
+            release: Some(Release::OWN),
             incarnation: self.identity.incarnation,
             start: self.start,
             origin: self.founding.origin(),
@@ -205,16 +202,7 @@ impl Admission {
     /// # Errors
     /// Unless it is admitted.
     pub fn on_welcome(&mut self, peer: NodeId, welcome: &Welcome) -> Result<(), Objection> {
-        let theirs = welcome.version;
-        let oldest = frame::OLDEST_VERSION;
-        let newest = frame::VERSION;
-        if !(oldest..=newest).contains(&theirs) {
-            let reason = format!(
-                "the peer selected protocol version {theirs}, but this node supports only versions \
-                     {oldest} to {newest}"
-            );
-            return Err(Objection::Misdirected(Refusal::because(reason)));
-        }
+        check_release(welcome.release)?;
         self.removed_by.remove(&peer);
         self.check_origin(peer, welcome.origin)?;
         self.meet(peer, welcome.incarnation, welcome.start)
@@ -309,12 +297,6 @@ impl Admission {
 
     fn check_direction(&self, hello: &Hello) -> Result<(), Mismatch> {
         let Identity { cluster, node, .. } = self.identity;
-        if hello.oldest_version > frame::VERSION || hello.version < frame::OLDEST_VERSION {
-            return Err(Mismatch::Version {
-                oldest: hello.oldest_version,
-                newest: hello.version,
-            });
-        }
         if hello.cluster != cluster {
             return Err(Mismatch::Cluster {
                 theirs: hello.cluster,
@@ -340,7 +322,7 @@ impl Admission {
         }
     }
 
-    /// Compares a peer with the records. Releases that report no start are accepted.
+    /// Compares a peer with the records.
     fn meet(&mut self, peer: NodeId, seen: Incarnation, start: Option<StartRecord>) -> Result<(), Objection> {
         match self.known.incarnation_of(peer) {
             None => Err(Objection::Need(Need::Record(seen))),
@@ -354,4 +336,11 @@ impl Admission {
             }
         }
     }
+}
+
+/// A peer that states no release may run 0.2.3. The owner fills in the release if it can find it out in another way.
+fn check_release(release: Option<Release>) -> Result<(), Objection> {
+    release
+        .map_or(Ok(()), Release::check_peer)
+        .map_err(Objection::TooOld)
 }

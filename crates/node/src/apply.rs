@@ -123,7 +123,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     ) -> Result<Self, ApplyFailure> {
         let options = machine.segment_options().filter(|_| kind == MemberKind::Full);
         let records = options
-            .map(|options| snapshots.open_records(options, M::export, machine.change_mark()))
+            .map(|options| snapshots.open_records(options))
             .transpose()?;
         let has_store = kind == MemberKind::Full && machine.embedded_store().is_some();
         if has_store {

@@ -34,7 +34,7 @@
 //!    disk.
 //!
 //! In return, each request is answered exactly once, and the same inputs always have the same effects.
-//! `examples/one_member.rs` is a whole member in one thread.
+//! `tests/one_member.rs` is a whole member in one thread.
 //!
 //! # Layers
 //!
@@ -66,15 +66,10 @@
 //!
 //! **The application layer**, [`application`], implements the contract for serde types. It adds versions, timers,
 //! divergence detection and client sessions.
-//!
-//! **The facade** keeps the released paths: [`machine`], [`sessions`], the re-exports at the crate root, and the
-//! deprecated methods in `compat`. No other module imports through it.
-//!
-//! Users of `quorate` need [`machine`] and [`sessions`], and find both there. All other modules are for programs
-//! that run a member in their own way, and may change in any release.
 
 #![forbid(unsafe_code)]
 
+pub mod address;
 pub mod admission;
 pub mod application;
 pub mod apply;
@@ -89,7 +84,6 @@ pub mod founding;
 mod golden;
 pub mod health;
 pub mod link;
-pub mod machine;
 pub mod maintenance;
 pub mod managed;
 pub mod member;
@@ -103,20 +97,8 @@ pub mod succession;
 pub mod timeouts;
 pub mod transfer;
 pub mod tuning;
-#[doc(hidden)]
 pub mod unanimity;
 
-mod compat;
 mod pending_requests;
-#[doc(hidden)]
 pub mod shell;
 mod source;
-
-#[doc(inline)]
-pub use application::sessions;
-pub use apply::SnapshotPolicy;
-pub use codec::MemberContext;
-pub use driver::{Driver, DriverInput, Failure, Ports};
-pub use machine::{Machine, Repeatable, StateMachine, Typed};
-pub use quorate_segments as segments;
-pub use sessions::{SessionLimits, Sessions};

@@ -21,7 +21,7 @@ use crate::transfer::Receiver;
 
 /// The parts of a node that has started. `A` takes the answers to queries.
 pub struct Member<M: Machine, A> {
-    /// The consensus core, for a [`Driver`](crate::Driver) with the owner's ports.
+    /// The consensus core, for a [`Driver`](crate::driver::Driver) with the owner's ports.
     pub node: Node,
     /// The log.
     pub storage: Storage,

@@ -62,11 +62,11 @@ pub enum SaveReply {
 pub enum SaverOutput {
     /// A reply for the applier.
     Reply(SaveReply),
-    /// New bounds for the core: [`DriverInput::BoundLog`](crate::DriverInput::BoundLog).
+    /// New bounds for the core: [`DriverInput::BoundLog`](crate::driver::DriverInput::BoundLog).
     BoundLog(LogBounds),
     /// Space is needed: call [`Storage::release_spares`](crate::storage::Storage::release_spares).
     ReleaseSpares,
-    /// News for the core: [`DriverInput::SnapshotSaved`](crate::DriverInput::SnapshotSaved).
+    /// News for the core: [`DriverInput::SnapshotSaved`](crate::driver::DriverInput::SnapshotSaved).
     Saved {
         /// The snapshot, which is durable.
         meta: SnapshotMeta,

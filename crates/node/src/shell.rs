@@ -3,11 +3,6 @@
 /// Returns `text` as one word of a POSIX shell.
 #[must_use]
 pub fn shell_word(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/.:,_-+@%=".contains(&byte);
-    // zsh expands a word that starts with `=`.
-    if !text.is_empty() && !text.starts_with('=') && text.bytes().all(is_plain) {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
+    let quoted = shlex::Quoter::new().allow_nul(true).quote(text);
+    quoted.expect("only a zero byte can be refused").into_owned()
 }

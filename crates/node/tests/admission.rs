@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_node::admission::Admission;
-use quorate_node::codec::StreamKind;
+use quorate_node::admission::{Admission, Objection};
+use quorate_node::codec::{Release, StreamKind};
 use quorate_node::roster::{Contact, Roster};
 use quorate_node::storage::{AtAddress, Storage};
 use quorate_raft::{Configuration, EntryId, NodeId};
@@ -42,4 +42,26 @@ fn joining_node_records_no_start_of_a_caller_that_it_cannot_call_back() {
     let found = AtAddress::Start(start.name());
     joiner.on_hello(&original, &with_address, Some(found)).unwrap();
     assert!(joiner.starts.knows(LEADER, &start));
+}
+
+#[test]
+fn caller_with_a_release_that_is_too_old_is_told_the_remedy_and_leaves_no_record() {
+    let mut hello = admission_of(LEADER).hello(JOINER, StreamKind::Messages);
+    assert_eq!(hello.release, Some(Release::OWN));
+    let members = Configuration::new([JOINER, LEADER], []).unwrap();
+    let roster = Roster::new(JOINER, Arc::new(members), &BTreeMap::new());
+    let mut member = admission_of(JOINER);
+
+    hello.release = Some(Release::new(0, 2, 2));
+    let objection = member.on_hello(&hello, &roster, None).unwrap_err();
+
+    let Objection::TooOld(error) = objection else {
+        panic!("{objection:?}");
+    };
+    assert!(error.to_string().contains("Stop all members"), "{error}");
+    assert!(!member.known.has_seen(LEADER));
+
+    hello.release = Some(Release::OLDEST_PEER);
+    member.known.first_seen(LEADER, hello.incarnation).unwrap();
+    member.on_hello(&hello, &roster, None).unwrap();
 }

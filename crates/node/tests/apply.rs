@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use quorate_node::apply::{Applier, ApplyTask, Reading, Respond, SnapshotPolicy};
-use quorate_node::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
+use quorate_node::contract::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 use quorate_node::storage::{Snapshots, Storage};
 use quorate_raft::{Configuration, EntryId, Index, NodeId, Payload, SnapshotMeta};
 use quorate_wal::MemDisk;

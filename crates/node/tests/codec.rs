@@ -14,10 +14,10 @@ use quorate_node::codec::frame::{
     self, ClusterId, HEADER_BYTES, Hello, Incarnation, MAX_BODY_BYTES, MAX_HANDSHAKE_BYTES, Refusal,
     SnapshotOffer, StreamKind, Welcome,
 };
-use quorate_node::codec::{DecodeError, Fetch, Frame, StartRecord};
-use quorate_node::segments::{Gap, Position};
+use quorate_node::codec::{DecodeError, Fetch, Frame, Release, StartRecord};
 use quorate_raft::message::*;
 use quorate_raft::*;
+use quorate_segments::{Gap, Position};
 
 use crate::golden::{self, hex, unhex};
 use crate::storage::id;
@@ -28,10 +28,14 @@ fn encoded(frame: &Frame) -> BytesMut {
     bytes
 }
 
-fn hello(version: u32, incarnation: Incarnation, stream: StreamKind, start: Option<StartRecord>) -> Frame {
+fn hello(
+    release: Option<Release>,
+    incarnation: Incarnation,
+    stream: StreamKind,
+    start: Option<StartRecord>,
+) -> Frame {
     Frame::Hello(Hello {
-        version,
-        oldest_version: 1,
+        release,
         cluster: ClusterId(0xcafe),
         from: NodeId(2),
         to: NodeId(3),
@@ -42,9 +46,9 @@ fn hello(version: u32, incarnation: Incarnation, stream: StreamKind, start: Opti
     })
 }
 
-fn welcome(version: u32, incarnation: Incarnation, start: Option<StartRecord>) -> Frame {
+fn welcome(release: Option<Release>, incarnation: Incarnation, start: Option<StartRecord>) -> Frame {
     Frame::Welcome(Welcome {
-        version,
+        release,
         incarnation,
         start,
         origin: quorate_node::codec::Origin::Unrecorded,
@@ -181,15 +185,30 @@ fn others() -> Vec<Message> {
 
 /// Frames of each kind.
 fn frames() -> Vec<Frame> {
-    let mut frames = frames_of_version_1();
-    frames.extend(frames_new_in_version_2());
-    frames.extend(frames_new_in_version_3());
-    frames.extend(frames_new_in_version_4());
-    frames.extend(frames_new_in_version_5());
-    frames
+    [frames_without_release(), handshake_with_release()].concat()
 }
 
-fn frames_new_in_version_2() -> Vec<Frame> {
+/// Frames of each kind, as release 0.2.3 sends them.
+fn frames_without_release() -> Vec<Frame> {
+    [
+        core_frames(),
+        liveness_frames(),
+        segment_frames(),
+        signal_frames(),
+        request_frames(),
+    ]
+    .concat()
+}
+
+fn handshake_with_release() -> Vec<Frame> {
+    let release = Some(Release::new(0, 3, 0));
+    vec![
+        hello(release, Incarnation(5), StreamKind::Messages, None),
+        welcome(release, Incarnation(5), None),
+    ]
+}
+
+fn liveness_frames() -> Vec<Frame> {
     vec![
         Frame::Ping { number: 300 },
         Frame::Pong { number: 300 },
@@ -200,7 +219,7 @@ fn frames_new_in_version_2() -> Vec<Frame> {
     ]
 }
 
-fn frames_new_in_version_3() -> Vec<Frame> {
+fn segment_frames() -> Vec<Frame> {
     let (from, before) = (Position::new(300, 2), Position::new(1 << 40, 0));
     let gap = |before, can_unpack| {
         Frame::Fetch(Fetch::Records(Gap {
@@ -217,7 +236,7 @@ fn frames_new_in_version_3() -> Vec<Frame> {
         Frame::Fetched(Vec::new()),
         Frame::Fetched(vec![Bytes::new(), Bytes::from_static(b"records")]),
     ];
-    for frame in frames_of_version_1() {
+    for frame in core_frames() {
         if let Frame::SnapshotOffer(offer) = frame {
             frames.push(Frame::ListOffer(offer));
         }
@@ -225,28 +244,28 @@ fn frames_new_in_version_3() -> Vec<Frame> {
     frames
 }
 
-fn frames_new_in_version_4() -> Vec<Frame> {
+fn signal_frames() -> Vec<Frame> {
     vec![
-        hello(4, Incarnation(5), StreamKind::Signals, None),
+        hello(None, Incarnation(5), StreamKind::Signals, None),
         Frame::Report(Bytes::new()),
         Frame::Report(Bytes::from_static(b"all is well")),
         Frame::Receipt { bytes: 1 << 40 },
     ]
 }
 
-fn frames_new_in_version_5() -> Vec<Frame> {
+fn request_frames() -> Vec<Frame> {
     vec![
         Frame::Request(Bytes::from_static(b"status")),
         Frame::Response(Bytes::new()),
     ]
 }
 
-fn frames_of_version_1() -> Vec<Frame> {
+fn core_frames() -> Vec<Frame> {
     let incarnation = Incarnation(0x0123_4567_89ab_cdef_0011_2233_4455_6677);
     let mut frames = vec![
-        hello(1, incarnation, StreamKind::Messages, None),
-        hello(1, incarnation, StreamKind::Bulk, None),
-        welcome(1, incarnation, None),
+        hello(None, incarnation, StreamKind::Messages, None),
+        hello(None, incarnation, StreamKind::Bulk, None),
+        welcome(None, incarnation, None),
         Frame::Refusal(Refusal::because("you are of cluster 1")),
         Frame::SnapshotOffer(SnapshotOffer {
             announcement: envelope(Message::InstallSnapshot(meta())),
@@ -421,18 +440,15 @@ fn check_only_appends(frames: [Frame; 2], max_body: usize) -> Vec<u8> {
     with[before.len()..].to_vec()
 }
 
-/// Releases that do not report starts skip the field. If it is missing, this release reads it as `None`.
 #[test]
 fn a_handshake_says_which_start_of_the_node_it_is() {
     let start = StartRecord::default().next(7, id(9, 2)).next(8, id(12, 3));
-    let hello = |start| hello(2, Incarnation(5), StreamKind::Messages, start);
-    let welcome = |start| welcome(2, Incarnation(5), start);
+    let hello = |start| hello(None, Incarnation(5), StreamKind::Messages, start);
+    let welcome = |start| welcome(None, Incarnation(5), start);
     check_only_appends([None, Some(start)].map(hello), MAX_HANDSHAKE_BYTES);
     check_only_appends([None, Some(start)].map(welcome), MAX_HANDSHAKE_BYTES);
 }
 
-/// Releases that do not know the field read the sentence only. If it is missing, this release reads it as "not
-/// removed".
 #[test]
 fn a_refusal_says_whether_the_node_was_removed() {
     let refusal = |removed| Refusal {
@@ -448,16 +464,13 @@ fn a_refusal_says_whether_the_node_was_removed() {
     );
 }
 
-/// A released format never changes: what one version writes, every later one reads.
+/// The previous release must read what this one writes, and the reverse.
 ///
 /// `UPDATE_GOLDEN=1 cargo test` writes the files anew, for a new version of the protocol.
 #[test]
-fn each_version_of_the_protocol_is_as_it_was_released() {
-    check_golden("frames-v1.txt", &frames_of_version_1());
-    check_golden("frames-v2.txt", &frames_new_in_version_2());
-    check_golden("frames-v3.txt", &frames_new_in_version_3());
-    check_golden("frames-v4.txt", &frames_new_in_version_4());
-    check_golden("frames-v5.txt", &frames_new_in_version_5());
+fn the_protocol_is_as_it_was_released() {
+    check_golden("frames-v5.txt", &frames_without_release());
+    check_golden("handshake-release-v1.txt", &handshake_with_release());
 }
 
 fn check_golden(file: &str, frames: &[Frame]) {

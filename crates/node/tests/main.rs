@@ -7,6 +7,7 @@ mod apply;
 mod codec;
 mod driver;
 mod golden;
+mod one_member;
 mod segments;
 mod sessions;
 mod storage;

@@ -2,7 +2,9 @@
 //! [`StateMachine`](crate::StateMachine).
 
 use crate::blocking::Blocking;
-use crate::{Changes, Reconfiguring, Session, Sessions, Setup, Typed};
+use crate::members::Reconfiguring;
+use crate::sessions::Sessions;
+use crate::{Changes, Session, Setup, Typed};
 
 /// The state machine `S` with sessions enabled, for example as the result of the closure that
 /// [`Managed::start`](crate::managed::Managed::start) takes. Without sessions, use [`Typed`].

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use quorate_node::SnapshotPolicy;
+pub use quorate_node::apply::SnapshotPolicy;
 pub use quorate_node::codec::frame::ClusterId;
 use quorate_node::contract::CommandId;
 use quorate_node::founding::Founders;
@@ -17,8 +17,6 @@ pub use quorate_raft::{DriftBound, Limits};
 
 use crate::archive::ArchiveConfig;
 use crate::cluster_id;
-use crate::codec::MemberContext;
-use crate::codec::frame;
 use crate::error::StartError;
 #[doc(hidden)]
 pub use crate::host::Host;
@@ -27,6 +25,7 @@ use crate::replica::Replica;
 #[cfg(feature = "tls")]
 pub use crate::tls::{AllowedPeers, SecretError, SecretId, SecretStage, TlsError, TlsPolicy, TlsProtocol};
 use crate::tls::{KeyPairFiles, PeerTls};
+use quorate_node::codec::{MemberContext, frame};
 
 /// The configuration of a node.
 ///

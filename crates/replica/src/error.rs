@@ -11,11 +11,11 @@ use std::sync::Arc;
 pub use quorate_node::startup::Conflict;
 use quorate_raft::{ConfigError, ConfigurationError, NodeId, Rejection};
 
-use crate::apply::ApplyFailure;
 use crate::machine::{EncodeError, TooNew};
 use crate::sessions::Refusal;
 use crate::storage::{Damage, StorageError};
 use crate::tls::TlsError;
+use quorate_node::apply::ApplyFailure;
 
 /// The reason a node stopped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,8 +35,8 @@ pub enum Stopped {
     /// volume was mounted after the node started. Restart the node.
     #[error("the node stopped: {0}")]
     DirectoryReplaced(Arc<str>),
-    /// Another member was designated as the survivor in a quorum loss recovery and bootstrapped a new cluster
-    /// from its own data. Contains that member's address.
+    /// An operator has recovered the cluster without this member, and a member of the new cluster has refused it.
+    /// Contains that member's address.
     #[error(
         "the node stopped: the member at {0} bootstrapped a new cluster during quorum loss recovery. The \
          old and new clusters may each contain acknowledged writes that the other is missing. To choose \
@@ -366,7 +366,6 @@ fn advice(conflict: &Conflict) -> &'static str {
 fn setting_label(setting: &str) -> &str {
     match setting {
         MEMBERS_SETTING => "member list",
-        RECOVERY_SETTING => "quorum loss recovery",
         "state" => "initial data",
         BACKUP_SETTING => "continuous backup",
         other => other,
@@ -375,7 +374,6 @@ fn setting_label(setting: &str) -> &str {
 
 // Applications can match on these values of `StartError::Config::setting`, so they must not change.
 pub(crate) const MEMBERS_SETTING: &str = "the list of members";
-pub(crate) const RECOVERY_SETTING: &str = "the survivor";
 const BACKUP_SETTING: &str = "the backup";
 
 #[cfg(test)]
@@ -386,7 +384,6 @@ mod tests {
     fn released_setting_values_are_displayed_with_labels() {
         let shown = |setting| StartError::config(setting, "invalid").to_string();
         assert_eq!(shown("the list of members"), "member list: invalid");
-        assert_eq!(shown("the survivor"), "quorum loss recovery: invalid");
         assert_eq!(shown("the backup"), "continuous backup: invalid");
         assert_eq!(shown("peers"), "peers: invalid");
     }

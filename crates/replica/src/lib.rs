@@ -85,9 +85,7 @@
 // it is. Here, `threads` puts threads around it, `transport` connects members over TCP, and `replica` is the handle for
 // callers.
 //
-// The front page of the documentation shows what most programs need. Rarer items are shown in a module, and hidden
-// here. `driver`, `apply`, `storage`, `codec`, `timeouts` and `tuning` are those of `quorate_node`. They are public for
-// simulators only, and may change in any release.
+// The crate root has the names that the guide uses. Hidden items are for Quorate's own crates.
 
 #![forbid(unsafe_code)]
 
@@ -97,7 +95,7 @@ pub mod backup;
 pub mod blocking;
 pub mod client;
 #[doc(hidden)]
-pub use quorate_node::shell::shell_word;
+pub use quorate_node::{address::split_address, shell::shell_word};
 #[doc(hidden)]
 pub mod clock;
 pub mod config;
@@ -124,7 +122,6 @@ mod aliases;
 #[path = "no_archive.rs"]
 mod archive;
 mod changes;
-mod compat;
 mod hang;
 mod host;
 mod leading;
@@ -150,19 +147,21 @@ pub use aliases::{
 pub use backup::describe_entry;
 pub use changes::{Changes, ChangesError};
 #[doc(inline)]
-pub use client::{Client, ClientConfig, ClientOf, ClientPort};
+pub use client::{Client, ClientConfig, ClientError, ClientOf, ClientPort};
 #[doc(inline)]
-pub use config::Config;
+pub use config::{Config, Observer};
 #[doc(inline)]
-pub use error::{ProposeError, ReadError, SessionError, StartError, Stopped};
+pub use error::{OpenError, ProposeError, ReadError, ReconfigureError, SessionError, StartError, Stopped};
 pub use leading::FencingToken;
 #[doc(inline)]
 pub use local::LocalNetwork;
 #[doc(inline)]
 pub use machine::{
-    Cancellation, Context, MigrationError, Publishes, QueryTask, ReplicaOf, ReplicaWithSessions,
-    StateMachine, Typed,
+    Cancellation, Context, Machine, MigrationError, Publishes, QueryTask, ReplicaOf, ReplicaWithSessions,
+    StateMachine, TooNew, Typed,
 };
+#[doc(inline)]
+pub use members::{MemberContext, Target};
 pub use overview::{MemberOverview, Overview};
 pub use quorate_node::application::large::{LargeStateMachine, Stored, Values};
 pub use quorate_node::contract::{CommandId, InvalidCommandId};
@@ -175,40 +174,11 @@ pub use setup::Setup;
 #[cfg(feature = "tls")]
 pub use tls::{ClientTls, ClusterSecret, KeyPairFiles, PeerTls, PortTls};
 
-// Shown in their modules.
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-pub use config::{AllowedPeers, TlsError, TlsPolicy, TlsProtocol};
+// For Quorate's own crates, which do not depend on `quorate_node` directly.
 #[doc(hidden)]
 pub use {
-    backup::{Backup, BackupError},
-    client::ClientError,
-    config::{DriftBound, Limits, Observer, SnapshotDirection, SnapshotPolicy, Start},
-    error::{OpenError, ReconfigureError, TransferError},
-    machine::{Large, Machine, Repeatable, TooNew, bootstrap, bootstrap_with_segments, segments},
-    members::{
-        ChangeStage, Configuration, ConfigurationError, MemberContext, MemberInfo, MemberKind, Precondition,
-        Priority, Reconfiguration, Reconfiguring, Target,
-    },
-    raft::{Delivery, EntryId, Event, IncompleteLeader, Index, PeerMode, Rejection, RoleKind, Status, Term},
-    sessions::Sessions,
-};
-
-// For Quorate's server, for simulators, and for programs of earlier releases.
-#[doc(hidden)]
-pub use transport::credentials::{PeerCredentials, PeerDialer};
-#[cfg(feature = "tls")]
-#[allow(deprecated)]
-#[doc(hidden)]
-pub use {compat::TlsTerms, tls::inquire_securely};
-#[allow(deprecated)]
-#[doc(hidden)]
-pub use {
-    compat::{SnapshotWay, found},
-    quorate_node::startup::{Introduced, Recognition},
-    quorate_node::{
-        Driver, DriverInput, Failure, Ports, apply, codec, driver, succession, timeouts, tuning, unanimity,
-    },
+    quorate_node::{succession, timeouts, tuning, unanimity},
     quorate_raft::{Entry, Payload},
-    transport::{InquiryError, find_previous_contact, inquire, recognize},
+    transport::InquiryError,
+    transport::credentials::{PeerCredentials, PeerDialer},
 };

@@ -8,7 +8,11 @@
 //!   handle type.
 
 pub use quorate_node::application::large::Large;
-pub use quorate_node::machine::*;
+pub use quorate_node::application::supervisor::{Context, EncodedState, HasCommands, Publishes};
+pub use quorate_node::application::{DecodeResponseError, MigrationError, Repeatable, StateMachine, Typed};
+pub use quorate_node::contract::{
+    ApplyError, Cancellation, EncodeError, Machine, QueryTask, RestoreError, SnapshotError, TooNew,
+};
 pub use quorate_segments as segments;
 
 #[doc(inline)]
@@ -20,4 +24,4 @@ pub use crate::setup::IntoMachine;
 pub type ReplicaOf<S> = crate::Replica<Typed<S>>;
 
 /// The equivalent of [`ReplicaOf`] for a node with sessions enabled.
-pub type ReplicaWithSessions<S> = crate::Replica<crate::Sessions<Typed<S>>>;
+pub type ReplicaWithSessions<S> = crate::Replica<crate::sessions::Sessions<Typed<S>>>;

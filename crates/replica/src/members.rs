@@ -14,7 +14,7 @@
 
 use std::sync::Arc;
 
-pub use quorate_node::MemberContext;
+pub use quorate_node::codec::MemberContext;
 pub use quorate_raft::{
     ChangeStage, Configuration, ConfigurationError, MemberInfo, MemberKind, Precondition, Priority,
     Reconfiguration, Target,
@@ -24,11 +24,11 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 
 use crate::blocking::in_runtime;
-use crate::driver::{DriverInput, Failure};
 use crate::error::ReconfigureError;
 use crate::machine::Machine;
 use crate::replica::{Replica, Retry, is_retryable};
 use crate::threads::Operator;
+use quorate_node::driver::{DriverInput, Failure};
 
 type Ended = oneshot::Receiver<Result<(), Failure>>;
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 use quorate_raft::NodeId;
 use tokio::net::TcpStream;
 
-use crate::codec::Refusal;
 use crate::config::Plaintext;
 use crate::transport::roster::Roster;
+use quorate_node::codec::Refusal;
 
 /// A placeholder for the TLS types when the `tls` feature is disabled. This type cannot be constructed.
 #[derive(Clone, Debug, thiserror::Error)]

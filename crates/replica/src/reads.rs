@@ -4,14 +4,14 @@ use quorate_raft::Rejection;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use crate::apply::Reading;
 use crate::blocking::in_runtime;
-use crate::driver::{DriverInput, Failure};
 use crate::error::ReadError;
 use crate::host::Host;
 use crate::machine::Machine;
 use crate::replica::{Consistency, Replica, Retry, is_retryable};
 use crate::threads::{Answered, ApplyWork, Asker, NoAnswer, Read, StartClaim};
+use quorate_node::apply::Reading;
+use quorate_node::driver::{DriverInput, Failure};
 
 impl<M: Machine> Replica<M> {
     /// Runs a query. Only a local read may have no deadline. A caller that takes `claim` must drop the future.

@@ -20,16 +20,15 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{self, Instant, timeout_at};
 
 use crate::blocking::in_runtime;
-use crate::codec::Incarnation;
 use crate::config::Config;
-use crate::driver::Failure;
 use crate::error::{ProposeError, ReadError, StartError, Stopped, TransferError};
 use crate::health::{Cause, Effect, Finding, Verdict};
 use crate::local::LocalNetwork;
-use crate::machine::{ApplyError, Machine};
-use crate::segments;
+use crate::machine::{ApplyError, Machine, segments};
 use crate::storage::{Beginning, DiskRoom, StateChunks, StorageError};
 use crate::threads::{self, ApplyWork, Backend, NoAnswer, NoResponse, Running};
+use quorate_node::codec::Incarnation;
+use quorate_node::driver::Failure;
 
 /// Initializes a node's data directory for a new cluster with a given initial state.
 ///
@@ -565,7 +564,7 @@ impl<M: Machine> Replica<M> {
     ///
     /// Returns `None` if the state machine does not use segment files.
     #[must_use]
-    pub fn load(&self) -> Option<crate::segments::Load> {
+    pub fn load(&self) -> Option<crate::machine::segments::Load> {
         self.shared.load()
     }
 

@@ -1,8 +1,9 @@
 //! The one way to start, bootstrap and back up a machine of any kind.
 
+use crate::machine::{Large, Repeatable};
+use crate::sessions::Sessions;
 use crate::{
-    Config, Large, LargeStateMachine, LocalNetwork, Machine, Repeatable, Replica, SessionLimits, Sessions,
-    StartError, StateMachine, Typed,
+    Config, LargeStateMachine, LocalNetwork, Machine, Replica, SessionLimits, StartError, StateMachine, Typed,
 };
 
 /// A builder that combines a state machine with a node configuration. Create it with [`Config::machine`],

@@ -20,12 +20,12 @@ use tokio::time::{sleep, timeout_at};
 
 use crate::blocking::in_runtime;
 use crate::clock::ClusterTime;
-use crate::driver::Failure;
 use crate::error::{ProposeError, ReadError, Stopped};
 use crate::health::{Cause, Effect, Finding};
 use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::threads::NoResponse;
+use quorate_node::driver::Failure;
 
 pub(crate) struct Supervision {
     pub(crate) notices: Arc<Notices>,
@@ -159,11 +159,10 @@ impl<M: Machine> Replica<M> {
     ///
     /// Returns `false` and does nothing unless this node's health status reports that the replicated time is
     /// ahead. Pending timers keep their remaining durations, and timestamps stored in your state are not
-    /// modified. Call this method only if all clocks are correct and you do not plan to downgrade any member
-    /// to Quorate 0.2.0.
+    /// modified. Call this method only if all clocks are correct.
     ///
     /// # Errors
-    /// Returns [`ProposeError::TooNew`] if a member is unreachable or runs Quorate 0.2.0, and
+    /// Returns [`ProposeError::TooNew`] if a member is unreachable, and
     /// [`ProposeError::Unknown`] if the request times out. It is safe to retry.
     pub async fn rewind_time(&self) -> Result<bool, ProposeError> {
         let supervision = self.shared.supervision.as_ref();

@@ -15,11 +15,11 @@ use quorate_wal::{Disk, OsDisk};
 use tokio::sync::oneshot;
 
 use crate::archive::ArchiveConfig;
-use crate::codec::Introduction;
 use crate::config::{Config, Plaintext};
 pub use crate::transport::inquiry::INQUIRY_TIMEOUT;
 use crate::transport::{InquiryError, block_on, inquiry};
 use crate::{PeerCredentials, PeerDialer, StartError, cluster_id, storage};
+use quorate_node::codec::Introduction;
 
 /// The settings from which an unmanaged member decides how to start.
 pub struct Unmanaged {

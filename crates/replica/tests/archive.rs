@@ -7,9 +7,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate::archive::{ArchiveConfig, ArchiveError, Moment, Span};
+use quorate::backup::BackupError;
 use quorate::error::Conflict;
 use quorate::health::Cause;
-use quorate::{BackupError, Config, Large, LocalNetwork, Machine, Replica, StartError, Typed};
+use quorate::machine::Large;
+use quorate::{Config, LocalNetwork, Machine, Replica, StartError, Typed};
 
 use crate::backup::{Texts, alone};
 use crate::common::{Cluster, Journal, Scratch, eventually, until};

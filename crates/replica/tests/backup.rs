@@ -10,11 +10,12 @@ use std::path::Path;
 use std::{fs, io};
 
 use bytes::Bytes;
-use quorate::backup::{Entries, save_directory, verify};
-use quorate::machine::{ApplyError, DecodeResponseError, EncodeError, RestoreError, SnapshotError};
+use quorate::backup::{BackupError, Entries, verify};
+use quorate::machine::{ApplyError, DecodeResponseError, EncodeError, Large, RestoreError, SnapshotError};
+use quorate::sessions::Sessions;
 use quorate::{
-    BackupError, Config, Large, LargeStateMachine, MemberContext, NodeId, Replica, SessionLimits, Sessions,
-    Stored, Target, Values, describe_entry,
+    Config, LargeStateMachine, MemberContext, NodeId, Replica, SessionLimits, Stored, Target, Values,
+    describe_entry,
 };
 use serde::{Deserialize, Serialize};
 
@@ -125,14 +126,24 @@ async fn a_backup_from_a_follower_begins_a_cluster_that_the_old_members_cannot_e
 async fn a_stopped_directory_gives_its_snapshot_its_log_and_its_sessions() {
     let scratch = Scratch::new();
     let path = |name| scratch.path().join(name);
-    let start = |name| alone(&path(name)).start_with_sessions::<Journal>(SessionLimits::default());
+    let start = |name| {
+        alone(&path(name))
+            .machine(Journal::default())
+            .with_sessions(SessionLimits::default())
+            .start()
+    };
     alone(&path("old"))
-        .bootstrap_with_sessions(Journal::of([5]))
+        .machine(Journal::of([5]))
+        .with_sessions(SessionLimits::default())
+        .bootstrap()
         .unwrap();
     let node = start("old").unwrap();
     let session = node.open_session().await.unwrap();
     assert_eq!(session.propose(777).await, Ok(2));
-    let running = alone(&path("old")).backup_with_sessions::<Journal>(path("backup"));
+    let running = alone(&path("old"))
+        .machine(Journal::default())
+        .with_sessions(SessionLimits::default())
+        .backup(path("backup"));
     assert!(running.unwrap_err().to_string().contains("`Replica::backup`"));
     node.shutdown().await;
     // What is left is a node that has crashed.
@@ -146,10 +157,15 @@ async fn a_stopped_directory_gives_its_snapshot_its_log_and_its_sessions() {
         .iter()
         .for_each(|later| fs::remove_file(later).unwrap());
 
-    let wrong = alone(&path("old")).backup::<Journal>(path("backup")).unwrap_err();
+    let wrong = alone(&path("old"))
+        .machine(Journal::default())
+        .backup(path("backup"))
+        .unwrap_err();
     assert!(wrong.to_string().contains("with sessions"), "{wrong}");
     let saved = alone(&path("old"))
-        .backup_with_sessions::<Journal>(path("backup"))
+        .machine(Journal::default())
+        .with_sessions(SessionLimits::default())
+        .backup(path("backup"))
         .unwrap();
     let entries =
         Vec::from_iter((2..=saved.last.index.0).map(|index| describe_entry(path("old"), index).unwrap()));
@@ -176,8 +192,11 @@ async fn a_large_machine_keeps_its_values_and_never_gives_a_handle_twice() {
     let scratch = Scratch::new();
     let path = |name: &str| scratch.path().join(name);
     let first = |values: &mut Values| Ok(Texts([(0, values.insert(&"first".to_owned())?)].into()));
-    alone(&path("old")).bootstrap_large(first).unwrap();
-    let node = alone(&path("old")).start_large::<Texts>().unwrap();
+    alone(&path("old"))
+        .machine(Texts::default())
+        .bootstrap_with(|it| it.begin_with(first))
+        .unwrap();
+    let node = alone(&path("old")).machine(Texts::default()).start().unwrap();
     let put = |key, text: &str| (key, Some(text.to_owned()));
     node.propose(put(1, "kept")).await.unwrap();
     let last_handle = node.propose(put(2, "removed")).await.unwrap();
@@ -185,18 +204,13 @@ async fn a_large_machine_keeps_its_values_and_never_gives_a_handle_twice() {
     node.backup(path("running")).await.unwrap();
     node.propose(put(0, "changed")).await.unwrap();
     node.shutdown().await;
-    save_directory(
-        path("old"),
-        Large::<Texts>::default(),
-        Entries::All,
-        path("stopped"),
-    )
-    .unwrap();
+    let stopped = alone(&path("old")).machine(Large::<Texts>::default());
+    stopped.backup_with(Entries::All, path("stopped")).unwrap();
 
     for (file, first) in [("running", "first"), ("stopped", "changed")] {
         let config = alone(&path(&format!("from {file}")));
         config.restore(path(file)).unwrap();
-        let node = config.start_large::<Texts>().unwrap();
+        let node = config.machine(Texts::default()).start().unwrap();
         assert_ne!(node.propose(put(3, "new")).await.unwrap(), last_handle);
         assert_eq!(node.read(()).await.unwrap(), [first, "kept", "new"]);
         node.shutdown().await;
@@ -297,7 +311,7 @@ impl quorate::Machine for Earlier {
         Ok(vec![small_number].into())
     }
 
-    fn apply(&mut self, _: quorate::EntryId, _: Bytes) -> Result<(), ApplyError> {
+    fn apply(&mut self, _: quorate::raft::EntryId, _: Bytes) -> Result<(), ApplyError> {
         Ok(())
     }
 
@@ -316,7 +330,7 @@ impl quorate::Machine for Earlier {
     }
 }
 
-impl quorate::Repeatable for Earlier {
+impl quorate::machine::Repeatable for Earlier {
     fn encode_response((): &()) -> Result<Bytes, EncodeError> {
         Ok(Bytes::new())
     }
@@ -338,12 +352,21 @@ async fn the_log_of_an_earlier_release_shows_whether_it_has_sessions() {
     node.open_session().await.unwrap().propose(1).await.unwrap();
     node.shutdown().await;
 
-    let wrong = plain.clone().start_with_sessions::<Journal>(limits).unwrap_err();
+    let wrong = plain
+        .clone()
+        .machine(Journal::default())
+        .with_sessions(limits)
+        .start()
+        .unwrap_err();
     assert!(wrong.to_string().contains("`Config::start`"), "{wrong}");
     let wrong = sessions.clone().start::<Journal>().unwrap_err();
     assert_says(&wrong, &["`Setup::with_sessions`"]);
     let plain = plain.start::<Journal>().unwrap();
-    let sessions = sessions.start_with_sessions::<Journal>(limits).unwrap();
+    let sessions = sessions
+        .machine(Journal::default())
+        .with_sessions(limits)
+        .start()
+        .unwrap();
     assert_eq!(plain.read(()).await.unwrap(), [1]);
     assert_eq!(sessions.read(()).await.unwrap(), [1]);
     tokio::join!(plain.shutdown(), sessions.shutdown());

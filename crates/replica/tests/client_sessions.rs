@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use crate::common::{Cluster, Journal, TIMEOUT, eventually, until, until_status};
-use quorate::sessions::{Command, Refusal, Reply, Seq, SessionId, TimeToLive};
-use quorate::{Config, NodeId, OpenError, Replica, SessionError, SessionLimits, Sessions, Typed};
+use quorate::sessions::{Command, Refusal, Reply, Seq, SessionId, Sessions, TimeToLive};
+use quorate::{Config, NodeId, OpenError, Replica, SessionError, SessionLimits, Typed};
 use tokio::task::JoinSet;
 
 type Node = Replica<Sessions<Typed<Journal>>>;

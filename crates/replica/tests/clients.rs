@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate::sessions::{Command, Seq, SessionId};
+use quorate::sessions::{Command, Seq, SessionId, Sessions};
 use quorate::{
     Client, ClientConfig, ClientError, ClientOf, ClientPort, LocalNetwork, Replica, ReplicaWithSessions,
-    SessionLimits, Sessions, Typed,
+    SessionLimits, Typed,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

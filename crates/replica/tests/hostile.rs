@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use crate::common::line::{Line, encoded, hello, inquiry};
 use crate::common::{Cluster, Journal, assert_says, logged, until, until_status};
 use quorate::NodeId;
-use quorate::codec::frame::{ClusterId, SnapshotOffer};
-use quorate::codec::{Frame, Hello, Incarnation, StreamKind};
+use quorate_node::codec::frame::{ClusterId, SnapshotOffer};
+use quorate_node::codec::{Frame, Hello, Incarnation, StreamKind};
 use quorate_raft::{Configuration, EntryId, Envelope, GroupId, Index, Message, SnapshotMeta, Term};
 
 /// The handshake of node 2 with node 1, from the data directory that it has.
@@ -119,8 +119,8 @@ async fn whoever_does_not_belong_is_refused_with_a_reason() {
     );
     let stranger = refusal(|hello| hello.from = NodeId(8));
     assert_says(stranger, &["node 0000000000000008 is not a member"]);
-    let newer = refusal(|hello| (hello.oldest_version, hello.version) = (800, 900));
-    assert_says(newer, &["versions 800 to 900"]);
+    let old = refusal(|hello| hello.release = Some(quorate_node::codec::Release::new(0, 2, 2)));
+    assert_says(old, &["release 0.2.2", "Stop all members"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::{Journal, Node, TIMEOUT, assert_says, eventually, local_config, machine};
-use quorate::{
-    Config, Consistency, DriftBound, LocalNetwork, NodeId, Replica, SnapshotPolicy, Status, Stopped, Typed,
-};
+use quorate::config::{DriftBound, SnapshotPolicy};
+use quorate::raft::Status;
+use quorate::{Config, Consistency, LocalNetwork, NodeId, Replica, Stopped, Typed};
 
 fn start(node: u64, network: &LocalNetwork) -> Node {
     Replica::start_local(config(node), Typed::<Journal>::default(), network).unwrap()

@@ -16,7 +16,7 @@ use quorate::{Config, Typed};
 use tokio::task::JoinHandle;
 
 use crate::archive::{archive_in, shipped};
-use crate::common::{Cluster, Journal, Node, Scratch, TIMEOUT, eventually, logged};
+use crate::common::{Cluster, Journal, Node, Scratch, TIMEOUT, eventually};
 
 /// A process, which runs as the guide shows it.
 struct Process {
@@ -90,8 +90,8 @@ impl Processes {
         fs::remove_dir_all(self.room.data_dir(number)).unwrap();
     }
 
-    fn want(&mut self, size: u64, more: &str) {
-        self.wanted = list(&self.room, size, more);
+    fn want(&mut self, size: u64) {
+        self.wanted = list(&self.room, size, "");
         self.running
             .values()
             .for_each(|process| process.managed.set_wanted(self.wanted.clone()));
@@ -155,11 +155,11 @@ async fn a_cluster_begins_only_with_all_its_members_and_then_follows_the_list() 
     processes.start(3);
     let (first, _) = processes.settled().await;
     processes.write(1).await;
-    processes.want(5, "");
+    processes.want(5);
     processes.start(4);
     processes.start(5);
     assert_eq!(processes.settled().await.1, [1]);
-    processes.want(3, "");
+    processes.want(3);
     assert_eq!(processes.settled().await, (first, vec![1]));
     for number in [4, 5] {
         processes.ended(number).await;
@@ -214,20 +214,18 @@ async fn an_empty_a_damaged_and_an_old_directory_come_back_under_new_ids() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_lost_of_three_wait_until_a_person_names_the_survivor() {
+async fn two_lost_of_three_wait_until_an_operator_recovers_the_cluster() {
     let mut processes = Processes::started(3).await;
     let survivor = processes.room.data_dir(1);
-    let cluster = quorate::storage::owner(&survivor).unwrap().unwrap().cluster;
     processes.lose(2).await;
     processes.lose(3).await;
     processes.start(2);
     processes.start(3);
-    logged(&[&format!("recover m1 {cluster} ")]).await;
     processes.waits(2, "(running: \"m1\")").await;
-    // Without a leader the log stays as it is.
-    let last = processes.node(1).unwrap().status().await.unwrap().last;
-    let advice = format!("recover m1 {cluster} {last}");
-    processes.want(3, &advice);
+    let member = processes.local_member(1);
+    let (survey, coordinator) = planned(&member, &Intent::Repair).await;
+    let executed = member.execute(&survey, coordinator, ExecuteOptions::default(), keep_going);
+    executed.await.unwrap();
     let (ids, values) = processes.settled().await;
     assert_eq!(values, [1]);
     assert!(
@@ -238,11 +236,7 @@ async fn two_lost_of_three_wait_until_a_person_names_the_survivor() {
     processes.write(2).await;
     processes.stop(1).await;
     processes.start(1);
-    assert_eq!(
-        processes.settled().await,
-        (ids, vec![1, 2]),
-        "the line works once"
-    );
+    assert_eq!(processes.settled().await, (ids, vec![1, 2]));
     processes.stop_all().await;
 }
 

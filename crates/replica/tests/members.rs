@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::common::{Cluster, TIMEOUT, assert_says, eventually, small_snapshots, until, until_status};
-use quorate::{
-    ChangeStage, Config, Configuration, MemberContext, MemberInfo, MemberKind, NodeId, ProposeError,
-    ReadError, ReconfigureError, Rejection, Target, inquire,
-};
+use quorate::members::{ChangeStage, Configuration, MemberInfo, MemberKind};
+use quorate::raft::Rejection;
+use quorate::{Config, MemberContext, NodeId, ProposeError, ReadError, ReconfigureError, Target};
 
 fn info(cluster: &Cluster, node: u64) -> MemberInfo {
     MemberContext::at(format!("node{node}"), cluster.address(node)).into_info()
@@ -29,7 +28,9 @@ fn with_fourth(cluster: &Cluster, members: &Configuration) -> Result<Target, Rec
 /// Starts a node that knows only its address and two members to ask.
 fn join(cluster: &mut Cluster, node: u64) {
     let asked = vec![cluster.address(1), cluster.address(2)];
-    let introduced = inquire(&asked, &cluster.address(node)).unwrap();
+    let introduced = quorate::PeerDialer::default()
+        .inquire(&asked, &cluster.address(node))
+        .unwrap();
     assert_eq!(introduced.node, NodeId(node));
     let mut config = cluster.config(node).join();
     config.peers.retain(|peer, _| introduced.members.is_member(*peer));
@@ -118,7 +119,7 @@ async fn a_member_follows_a_leader_that_joined_while_it_was_down() {
     join(&mut cluster, 4);
     // Its priority brings the leadership back to it after any election.
     let preferred = MemberInfo {
-        priority: quorate::Priority(1),
+        priority: quorate::members::Priority(1),
         ..info(&cluster, 4)
     };
     let promote = || async { cluster.node(1).add_voter(NodeId(4), preferred.clone()).await.ok() };
@@ -252,7 +253,11 @@ async fn a_removed_leader_hands_over_and_stops() {
     let refused = cluster.node(other).remove(NodeId(leader)).await;
     assert_eq!(refused, Err(ReconfigureError::NotAMember(NodeId(leader))));
     let asked = [cluster.address(other)];
-    assert!(inquire(&asked, &cluster.address(leader)).is_err());
+    assert!(
+        quorate::PeerDialer::default()
+            .inquire(&asked, &cluster.address(leader))
+            .is_err()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -291,7 +296,7 @@ async fn a_change_that_another_was_quicker_to_begin_is_waited_for() {
     cluster.all_serve().await;
     let before = cluster.status(1).await.configuration;
     let target = with_fourth(&cluster, &before).unwrap();
-    let precondition = || quorate::Precondition::Current(Box::new(before.as_ref().clone()));
+    let precondition = || quorate::members::Precondition::Current(Box::new(before.as_ref().clone()));
     let begin = |node| {
         cluster
             .node(node)

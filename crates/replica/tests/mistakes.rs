@@ -8,9 +8,10 @@ use std::task;
 use quorate::backup::Entries;
 use quorate::health::Cause;
 use quorate::managed::Managed;
+use quorate::sessions::Sessions;
 use quorate::{
     ChangesError, ClientConfig, ClientPort, Config, Context, LocalNetwork, ProposeError, Publishes,
-    ReadError, ReplicaOf, SessionLimits, Sessions, StateMachine, Stopped, Typed,
+    ReadError, ReplicaOf, SessionLimits, StateMachine, Stopped, Typed,
 };
 use serde::{Deserialize, Serialize};
 

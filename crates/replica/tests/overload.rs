@@ -11,8 +11,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate::config::Limits;
 use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
-use quorate::{Config, EntryId, Limits, ProposeError, Rejection, Replica};
+use quorate::raft::{EntryId, Rejection};
+use quorate::{Config, ProposeError, Replica};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 

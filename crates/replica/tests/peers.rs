@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::common::line::{Line, hello};
+use crate::common::line::{Line, encoded, hello};
 use crate::common::{Cluster, eventually, small_snapshots, until};
-use quorate::codec::frame::{OLDEST_VERSION, VERSION};
-use quorate::codec::{Frame, Hello, Incarnation, Welcome};
-use quorate::{Delivery, NodeId, Observer, SnapshotDirection};
+use quorate::config::SnapshotDirection;
+use quorate::raft::Delivery;
+use quorate::{NodeId, Observer};
+use quorate_node::codec::{Frame, Incarnation, Release, StreamKind, Welcome};
 
 /// A report to the observer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,27 +109,21 @@ impl Pair {
         Pair { seen, cluster }
     }
 
-    /// The stream on which node 1 speaks, welcomed with this version of the protocol.
-    fn welcome(&self, version: u32) -> Line {
-        assert!((OLDEST_VERSION..=VERSION).contains(&version));
-        self.welcome_by_any(version)
-    }
-
-    /// As [`Self::welcome`], with a version that need not be one.
-    fn welcome_by_any(&self, version: u32) -> Line {
+    /// The stream on which node 1 speaks, welcomed by a peer with this release.
+    fn welcome(&self, release: Release) -> Line {
         let listener = self.cluster.config(2).listener.unwrap();
         let (mut line, hello) = loop {
             let mut line = Line::on(listener.accept().unwrap().0);
             match line.hear() {
-                Some(Frame::Hello(hello)) => break (line, hello),
+                Some(Frame::Hello(hello)) if hello.stream == StreamKind::Messages => break (line, hello),
                 // An empty node asks its peers before it starts.
-                Some(Frame::Inquiry(_)) => {}
+                Some(Frame::Inquiry(_) | Frame::Hello(_)) => {}
                 other => panic!("expected a hello, but got {other:?}"),
             }
         };
-        assert_eq!((hello.oldest_version, hello.version), (OLDEST_VERSION, VERSION));
+        assert_eq!(hello.release, Some(Release::OWN));
         line.say(&Frame::Welcome(Welcome {
-            version,
+            release: Some(release),
             incarnation: INCARNATION,
             start: None,
             origin: quorate_node::codec::Origin::Unrecorded,
@@ -136,16 +131,12 @@ impl Pair {
         line
     }
 
-    /// A stream on which the test speaks to node 1 in this version of the protocol.
-    fn dial(&self, version: u32) -> Line {
+    /// A stream on which the test speaks to node 1.
+    fn dial(&self) -> Line {
         let mut line = Line::dial(&self.cluster.address(1));
-        line.say(&Frame::Hello(Hello {
-            version,
-            oldest_version: 1,
-            ..hello()
-        }));
+        line.say(&Frame::Hello(hello()));
         match line.hear() {
-            Some(Frame::Welcome(welcome)) => assert_eq!(welcome.version, version),
+            Some(Frame::Welcome(welcome)) => assert_eq!(welcome.release, Some(Release::OWN)),
             other => panic!("{other:?}"),
         }
         line
@@ -153,12 +144,15 @@ impl Pair {
 }
 
 impl Line {
-    /// The number of the next ping. Skips messages before it.
-    fn ping(&mut self) -> u64 {
+    /// The number of the next ping. Acknowledges the messages before it, and counts their bytes in `received`.
+    fn ping(&mut self, received: &mut u64) -> u64 {
         loop {
-            match self.hear() {
-                Some(Frame::Ping { number }) => return number,
-                Some(Frame::Message(_)) => {}
+            let frame = self.hear().unwrap();
+            *received += encoded(&frame).len() as u64;
+            self.say(&Frame::Receipt { bytes: *received });
+            match frame {
+                Frame::Ping { number } => return number,
+                Frame::Message(_) => {}
                 other => panic!("{other:?}"),
             }
         }
@@ -169,10 +163,11 @@ impl Line {
 async fn a_round_trip_is_as_long_as_the_other_end_takes_to_answer() {
     let pair = Pair::start();
     let begun = Instant::now();
-    let mut line = pair.welcome(2);
+    let mut line = pair.welcome(Release::OWN);
     let pause = Duration::from_millis(300);
+    let mut received = 0;
     for round in 0..2_u32 {
-        let number = line.ping();
+        let number = line.ping(&mut received);
         tokio::time::sleep(pause).await;
         line.say(&Frame::Pong { number });
         let taken = eventually("the round trip is measured", || async {
@@ -188,52 +183,33 @@ async fn a_round_trip_is_as_long_as_the_other_end_takes_to_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_welcome_in_a_version_that_was_not_offered_is_none() {
+async fn welcome_from_a_release_that_is_too_old_opens_no_stream() {
     let pair = Pair::start();
-    for version in [OLDEST_VERSION - 1, VERSION + 1] {
-        let mut line = pair.welcome_by_any(version);
-        assert_eq!(line.hear(), None, "version {version}");
-    }
+    let mut line = pair.welcome(Release::new(0, 2, 2));
+    assert_eq!(line.hear(), None);
     assert_eq!(pair.seen.times(Seen::Connected(OTHER)), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_answer_to_no_ping_ends_the_stream() {
     let pair = Pair::start();
-    let mut line = pair.welcome(2);
-    let number = line.ping() + 1;
+    let mut line = pair.welcome(Release::OWN);
+    let number = line.ping(&mut 0) + 1;
     line.say(&Frame::Pong { number });
     pair.seen.has(Seen::Disconnected(OTHER)).await;
     while line.hear().is_some() {}
 }
 
-/// The first protocol version has no pings: such a member would end the connection on receiving one.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_of_the_first_version_is_sent_messages_and_no_pings() {
+async fn pings_are_answered_and_unexpected_frames_end_the_stream() {
     let pair = Pair::start();
-    let mut line = pair.welcome(1);
-    let (begun, mut messages) = (Instant::now(), 0);
-    while begun.elapsed() < Duration::from_secs(5) || messages < 2 {
-        match line.hear() {
-            Some(Frame::Message(_)) => messages += 1,
-            other => panic!("{other:?}"),
-        }
-    }
-    assert_eq!(pair.seen.times(Seen::Disconnected(OTHER)), 0);
-    assert_eq!(pair.seen.count(|seen| matches!(seen, Seen::RoundTrip(..))), 0);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn pings_are_answered_in_a_version_that_has_them() {
-    let pair = Pair::start();
-    let mut line = pair.dial(2);
+    let mut line = pair.dial();
     for number in [7, u64::MAX] {
         line.say(&Frame::Ping { number });
         assert_eq!(line.hear(), Some(Frame::Pong { number }));
     }
-    let mut old = pair.dial(1);
-    old.say(&Frame::Ping { number: 7 });
-    assert_eq!(old.hear(), None);
+    line.say(&Frame::SnapshotDone);
+    assert_eq!(line.hear(), None);
     pair.seen.has(Seen::NotReceived(OTHER)).await;
 }
 
@@ -242,7 +218,7 @@ async fn what_cannot_be_sent_is_told() {
     let pair = Pair::start();
     // The node requests a vote before there is a connection for the request.
     pair.seen.has(Seen::NotSent(OTHER)).await;
-    let line = pair.welcome(1);
+    let line = pair.welcome(Release::OWN);
     pair.seen.has(Seen::Connected(OTHER)).await;
     assert_eq!(pair.seen.times(Seen::Disconnected(OTHER)), 0);
     drop(line);

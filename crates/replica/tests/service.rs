@@ -133,7 +133,7 @@ impl Recorder for Numbers {
 async fn a_node_with_an_observer_has_metrics_and_a_log() {
     struct Events(AtomicU64);
     impl Observer for Events {
-        fn event(&self, _: &quorate::Event) {
+        fn event(&self, _: &quorate::raft::Event) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -3,7 +3,7 @@
 
 #[rustfmt::skip]
 #[allow(clippy::all, reason = "the released file must not change")]
-#[path = "../../../tests/released/programs/shop/sqlite.rs"]
+#[path = "../../../tests/released/sqlite_adapter.rs"]
 mod sqlite;
 
 use std::fs;
@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use quorate::backup::Entries;
 use quorate::machine::{Machine, RestoreError};
+use quorate::raft::Index;
 use quorate::store::{Durability, Store};
-use quorate::{Config, Context, Index, ReplicaOf, StateMachine, Typed};
+use quorate::{Config, Context, ReplicaOf, StateMachine, Typed};
 use quorate_sim::{Random, Simulation};
 use serde::{Deserialize, Serialize};
 

@@ -12,12 +12,11 @@ use std::time::Duration;
 
 use common::line::{Line, hello, inquiry};
 use common::{Cluster, TIMEOUT, assert_says, count_in_log, logged, small_snapshots, until};
-use quorate::codec::Frame;
+use quorate::config::Plaintext;
+use quorate::config::{AllowedPeers, TlsPolicy, TlsProtocol};
 use quorate::health::Cause;
-use quorate::{
-    AllowedPeers, Config, InquiryError, KeyPairFiles, NodeId, PeerTls, StartError, TlsPolicy, TlsProtocol,
-    inquire, inquire_securely,
-};
+use quorate::{Config, InquiryError, KeyPairFiles, NodeId, PeerDialer, PeerTls, StartError};
+use quorate_node::codec::Frame;
 use quorate_tls::testing::{Authority, Leaf};
 use quorate_tls::{Connector, Trust};
 
@@ -417,13 +416,18 @@ async fn who_joins_asks_by_tls() {
     let config = cluster.config(1);
     let (members, own) = ([cluster.address(1)], cluster.address(2));
     let tls = config.tls.clone().unwrap();
-    assert_eq!(inquire_securely(&members, &own, &tls).unwrap().node, NodeId(2));
-    let plain = inquire(&members, &own).unwrap_err();
+    let inquire = |tls: Option<PeerTls>| {
+        PeerDialer::open(&tls.into(), Plaintext::Refused)
+            .unwrap()
+            .inquire(&members, &own)
+    };
+    assert_eq!(inquire(Some(tls)).unwrap().node, NodeId(2));
+    let plain = inquire(None).unwrap_err();
     assert!(matches!(plain, InquiryError::Unreachable { .. }), "{plain}");
     let directory = tempfile::tempdir().unwrap();
     let strange = THEIRS.issue(directory.path(), "strange", &for_members());
     let strange = PeerTls::mutual(strange, authority_file(&config));
-    let refused = inquire_securely(&members, &own, &strange).unwrap_err();
+    let refused = inquire(Some(strange)).unwrap_err();
     assert_says(refused, &["UnknownCA"]);
 }
 

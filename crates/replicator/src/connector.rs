@@ -21,12 +21,8 @@ pub trait Connector {
     /// Opens a channel, and waits for a limited time until the member responds on it.
     fn connect<'a>(&'a self, address: &'a Address) -> LocalBoxFuture<'a, Result<Channel, String>>;
 
-    /// Logs in with this user name and password, or by default with the operator's credentials.
-    fn log_in<'a>(
-        &'a self,
-        channel: Channel,
-        user: Option<(&'a str, &'a str)>,
-    ) -> LocalBoxFuture<'a, Result<Token, Status>>;
+    /// Logs in with the operator's credentials.
+    fn log_in(&self, channel: Channel) -> LocalBoxFuture<'_, Result<Token, Status>>;
 
     /// Returns the response to an HTTP GET request.
     fn page<'a>(

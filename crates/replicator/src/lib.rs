@@ -2,7 +2,7 @@
 //! rollbacks that [`quorate_migration`] decides.
 //!
 //! - All of its state is the pairing, a record in the new cluster. A replicator keeps no state on disk, and may crash at any time.
-//! - One replicator acts at a time. It runs in the new cluster's leader, or as `quorate ctl follow run`.
+//! - One replicator acts at a time. It runs in the new cluster's leader.
 //! - Its futures are not `Send`. They share their state on one thread.
 //!
 //! # Reading order
@@ -10,9 +10,6 @@
 //! 1. `driver`: runs the protocol's tasks.
 //! 2. `data`: replicates and verifies revisions, leases and users.
 //! 3. [`Cluster`] and [`Pair`]: the connections.
-//! 4. [`proxyless`]: the fence, relay and commands of a migration without proxies.
-//!
-//! The items of this crate may change in any release.
 
 #![forbid(unsafe_code)]
 
@@ -23,7 +20,6 @@ mod driver;
 mod error;
 mod pair;
 pub mod preflight;
-pub mod proxyless;
 
 pub use cluster::{Cluster, Connection, metric};
 pub use connector::{Address, Connector, Dial, Service, Token, staggered};

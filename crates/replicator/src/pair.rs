@@ -12,8 +12,6 @@ pub struct Pair {
     pub old: Cluster,
     /// The Quorate cluster that stores the pairing.
     pub new: Cluster,
-    /// Replaces `tracing` as the destination of log messages.
-    pub(crate) log: Option<fn(&str)>,
     pub(crate) snapshots: Option<Rc<dyn SnapshotStore>>,
     pub(crate) loader: Mutex<Loader>,
 }
@@ -24,23 +22,8 @@ impl Pair {
         Pair {
             old,
             new,
-            log: None,
             snapshots: None,
             loader: Mutex::default(),
-        }
-    }
-
-    pub(crate) fn info(&self, message: &str) {
-        match self.log {
-            Some(log) => log(message),
-            None => tracing::info!("{message}"),
-        }
-    }
-
-    pub(crate) fn warn(&self, message: &str) {
-        match self.log {
-            Some(log) => log(message),
-            None => tracing::warn!("{message}"),
         }
     }
 
@@ -67,21 +50,18 @@ impl Pair {
         let pairing = self.new.pairing().await?;
         if pairing.is_active() {
             self.new.expect_id(pairing.new_id)?;
-            if pairing.takeover.is_some() {
-                // The ID changes when the replicator accepts a restored etcd.
-                self.old.adopt_id(pairing.old_id);
-            }
+            // The ID changes when the replicator accepts a restored etcd.
+            self.old.adopt_id(pairing.old_id);
             self.old.expect_id(pairing.old_id)?;
             self.old.route_by(&pairing);
         }
         Ok(pairing)
     }
 
-    /// Checks that the data of the source fits into the quota of one cluster.
-    pub(crate) async fn check_quota(&self, source: Side, of: Side) -> Result<()> {
-        let (source, _) = self.source_and_replica(source);
-        let (cluster, _) = self.source_and_replica(of);
-        let bytes = source.status().await?.db_size_in_use.unsigned_abs();
+    /// Checks that etcd's data fits into the quota of the new cluster.
+    pub(crate) async fn check_quota(&self) -> Result<()> {
+        let cluster = &self.new;
+        let bytes = self.old.status().await?.db_size_in_use.unsigned_abs();
         match cluster.quota().await? {
             Some(quota) if bytes > quota => {
                 return Err(Error::Configuration(format!(
@@ -90,9 +70,9 @@ impl Pair {
                 )));
             }
             Some(_) => {}
-            None => self.warn(&format!(
-                "cannot determine the storage quota of {cluster}; skipping the quota check"
-            )),
+            None => {
+                tracing::warn!("cannot determine the storage quota of {cluster}; skipping the quota check")
+            }
         }
         Ok(())
     }

@@ -41,7 +41,6 @@
 #![forbid(unsafe_code)]
 
 mod background;
-mod compat;
 mod damage;
 mod dead;
 mod dictionary;

@@ -373,27 +373,3 @@ fn on_a_disk_that_is_short_of_room_one_removed_record_is_worth_a_rewrite() {
     while background.reclaim_all(10_000, Load::Idle, 0).unwrap() {}
     assert_eq!((segments.usage().dead_bytes, contents(&segments).len()), (0, 399));
 }
-
-#[test]
-fn the_step_of_earlier_releases_writes_reclaims_and_scrubs() {
-    let disk = MemDisk::new();
-    let (segments, mut background) = open(&disk, &[]).unwrap();
-    let positions = || (1..=200).map(at);
-    for position in positions() {
-        segments.push(position, object(position.main)).unwrap();
-        while background.step(1000).unwrap() {}
-    }
-    let written = segments.usage().disk_bytes;
-    positions()
-        .take(150)
-        .for_each(|position| assert!(segments.remove(position).unwrap()));
-    while background.step(1000).unwrap() {}
-    let usage = segments.usage();
-    assert!(usage.disk_bytes < written / 2, "{usage:?}");
-
-    let (disk, list) = stored(20);
-    let (segments, mut background) = open(&disk, &[list]).unwrap();
-    disk.flip(&files(&disk, ".segment")[0], 95, 1).unwrap();
-    assert!(!background.step(1000).unwrap());
-    assert_eq!(segments.damages().len(), 1);
-}

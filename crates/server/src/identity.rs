@@ -3,10 +3,11 @@
 //! As with etcd, the flags for the cluster, the token and the advertised peer URLs matter only at the first start.
 //! After that, a member starts even if its address, name or token in the flags has changed.
 
-use quorate::config::ClusterId;
+use quorate::config::{ClusterId, Start};
 use quorate::error::Conflict;
+use quorate::members::{Configuration, MemberKind};
 use quorate::unmanaged::{Configured, Decision, Hold, INQUIRY_TIMEOUT, Ids, Refusal, StartPlan, Unmanaged};
-use quorate::{Configuration, MemberContext, MemberKind, NodeId, PeerCredentials, Start};
+use quorate::{MemberContext, NodeId, PeerCredentials};
 
 use crate::config::{ClusterState, Identity, MemberConfig, ServerConfig};
 use crate::remedy::RepairSteps;

@@ -20,20 +20,17 @@ mod auth;
 mod background;
 mod bool_channel;
 mod budget;
-mod compat;
 mod config;
 mod connection;
 mod corruption;
 mod dashboard;
 mod etcd_guard;
 #[cfg(feature = "fuzzing")]
-#[doc(hidden)]
 pub mod fuzzing;
 mod gateway;
 mod identity;
 mod keyspace;
 mod log_space;
-mod managed;
 mod member_names;
 mod metrics;
 mod migration;
@@ -56,19 +53,13 @@ mod transition;
 mod translate;
 mod url;
 mod usage;
-#[doc(hidden)]
 pub use quorate::health::view;
 
 #[cfg(feature = "global-allocator")]
-#[doc(hidden)]
 pub use allocator::configure_allocator;
-#[doc(hidden)]
 pub use auth::current_access;
 pub use auth::{PasswordResetError, reset_root_password};
 pub use background::compaction::AutoCompaction;
-use compat::OLDEST_CLUSTER_VERSION;
-#[allow(deprecated)]
-pub use compat::{Entries, SaltError, TermsError, TlsTerms, downgrade};
 pub use config::{
     ClusterState, ConfigError, Identity, InitialCluster, KeepAlive, LearnerPromotion, Limits, MemberConfig,
     ServerConfig, WarnAfter,
@@ -76,15 +67,13 @@ pub use config::{
 pub use connection::security::{ClientName, ClientTls, CommonNames, MemberTls, SecurityError};
 pub use corruption::CorruptionChecks;
 pub use dashboard::DashboardMode;
-pub use managed::ManagedServer;
-#[doc(hidden)]
 pub use migration::hosting::ReplicatorHost;
 pub use pages::web::Web;
 pub use process::ServerProcess;
 pub use quorate::archive;
-pub use quorate::{AllowedPeers, KeyPairFiles, PeerTls, TlsPolicy, TlsProtocol};
+pub use quorate::config::{AllowedPeers, TlsPolicy, TlsProtocol};
+pub use quorate::{KeyPairFiles, PeerTls};
 pub use quorate_auth::{AuthConfig, AuthTokenError, BcryptCost, JwtConfig, SignMethod, TokenKind};
-#[doc(hidden)]
 pub use quorate_backup::LatestAccess;
 pub use quorate_backup::{
     Archived, Backup, BackupError, HashCheck, Losses, OfflineState, OfflineStateError, Origin, Position,
@@ -92,12 +81,9 @@ pub use quorate_backup::{
 };
 pub use quorate_tls::{Allowed, Clients, PolicyError, Suite, Version};
 pub use rebuild::cluster_builder;
-#[doc(hidden)]
 pub use rebuild::rebuild;
-#[doc(hidden)]
 pub use remedy::REVISION_BUMP;
 pub use remedy::RepairSteps;
-#[doc(hidden)]
 pub use restore::AccessRule;
 pub use restore::{ArchiveRestore, Bump, CheckedRestore, Restore, RestoreError, Restored};
 pub use server::{Server, StartError, StartOptions};
@@ -112,5 +98,5 @@ pub mod offline {
 /// versions: kubeadm does, and etcd's own client if configured to.
 pub const ETCD_VERSION: &str = "3.7.1";
 
-/// The cluster version that etcd would report for a cluster whose members all have this release.
+/// The cluster version that is reported to clients.
 pub const CLUSTER_VERSION: &str = "3.7.0";

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate::{MemberContext, MemberKind, NodeId, Replica, RoleKind, Status as RaftStatus};
+use quorate::members::MemberKind;
+use quorate::raft::{RoleKind, Status as RaftStatus};
+use quorate::{MemberContext, NodeId, Replica};
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::ResponseHeader;
 use quorate_kv::{Alarm, Caller, Command, DeferredReads, Member, Proposal, Reader, Response, Revision};

@@ -17,11 +17,11 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate::archive::{ArchiveConfig, Goal};
-use quorate::config::Host;
+use quorate::config::{Host, Start};
 use quorate::managed::{Job, Launcher, Managed, Origin, UnmanagedLauncher};
 use quorate::recovery::Gate;
 use quorate::unmanaged::StartPlan;
-use quorate::{PeerDialer, Start, Stopped};
+use quorate::{PeerDialer, Stopped};
 use tokio::task::JoinSet;
 
 use crate::config::{ClusterState, ServerConfig};
@@ -54,7 +54,7 @@ pub(crate) struct ProcessStart<'a> {
 }
 
 impl ServerProcess {
-    /// Creates the process. A members file has the same effect as in [`ManagedServer::new`](crate::ManagedServer::new).
+    /// Creates the process. With a members file, it is a managed member, whose peers come from that file.
     ///
     /// # Errors
     /// If the file cannot be read or parsed.
@@ -285,10 +285,6 @@ impl Launcher for Launch<'_> {
             return None;
         };
         Some(cause)
-    }
-
-    fn recovery_failed(problem: String) -> StartError {
-        StartError::Recovery(problem)
     }
 }
 

@@ -5,7 +5,7 @@ use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate::MemberKind;
+use quorate::members::MemberKind;
 use quorate::recovery::{Builder, CorruptSource, Peer, Site};
 use quorate::storage::OfflineError;
 use quorate::storage::predecessor::Predecessor;

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quorate::NodeId;
 use quorate::unanimity::full_members;
 use quorate_etcd_api::EtcdError;
-use quorate_kv::{Feature, LeaseId};
+use quorate_kv::LeaseId;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -61,10 +61,8 @@ impl PeerTtls {
     async fn try_minimum(&self, node: &Arc<Node>, id: LeaseId, own_secs: i64) -> Option<i64> {
         let raft = node.raft_now().await.ok()?;
         let leader = raft.leader?;
-        // Earlier releases do not know the request.
-        let outdated = node.started_members_without(Feature::BoundedLeaseTime);
         let mut peers = full_members(&raft.configuration);
-        peers.retain(|peer| *peer != raft.id && !outdated.contains(peer));
+        peers.retain(|peer| *peer != raft.id);
 
         let requests = peers.into_iter().map(|peer| async move {
             if peer == leader {

@@ -4,14 +4,14 @@
 //! uses a corrupt directory, so the only member of a cluster is also told how to salvage what is still readable. Next
 //! to healthy members that would lose writes, so it is advised only if it is certain that there are none.
 
-use quorate::shell_word;
+use quorate::{Stopped, shell_word};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use quorate::machine::ApplyError;
+use quorate::raft::EntryId;
 use quorate::storage::{OsDisk, Remedy};
 use quorate::succession::Claim;
-use quorate::{EntryId, Stopped};
 use quorate_backup::{Entries, Losses, OfflineState, Remains};
 
 use crate::config::ServerConfig;
@@ -192,7 +192,7 @@ mod tests {
     fn a_path_is_one_word_whatever_is_in_it() {
         assert_eq!(shell_path(Path::new("/var/lib/quorate")), "/var/lib/quorate");
         assert_eq!(shell_path(Path::new("/my data")), "'/my data'");
-        assert_eq!(shell_path(Path::new("/it's; rm")), r"'/it'\''s; rm'");
+        assert_eq!(shell_path(Path::new("/it's; rm")), r#""/it's; rm""#);
     }
 
     #[test]

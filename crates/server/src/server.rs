@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use quorate::{NodeId, Priority, Replica, SnapshotPolicy, Stopped};
+use quorate::config::SnapshotPolicy;
+use quorate::members::Priority;
+use quorate::{NodeId, Replica, Stopped};
 use quorate_kv::WatchConfig;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -22,7 +24,7 @@ pub use error::StartError;
 pub use options::StartOptions;
 
 use crate::auth::{Tokens, bootstrap};
-use crate::background::{alarms, beat, catch_up, compaction, features, leases, readiness, space, tasks};
+use crate::background::{alarms, beat, catch_up, compaction, leases, readiness, space, tasks};
 use crate::bool_channel::{raised, run_until};
 use crate::budget::{self, BudgetMetrics};
 use crate::config::{ConfigError, Identity, ServerConfig};
@@ -441,7 +443,6 @@ impl Server {
         let node = Arc::clone(&self.node);
         let node = || Arc::clone(&node);
         let own = readiness::own_member(&self.node, self.advertised());
-        self.spawn(features::keep_published(node(), own.clone()));
         // `prepare` may wait for a comparison of states, to which this task contributes the member's own
         // hash.
         self.spawn(corruption::attend(node(), own.clone()));
@@ -527,7 +528,8 @@ async fn start_replica(
 
 /// True if the member is about to join a cluster with an empty directory.
 fn joins(config: &ServerConfig, resolved: &StartIdentity) -> bool {
-    resolved.start == quorate::Start::Join && matches!(quorate::storage::owner(&config.data_dir), Ok(None))
+    resolved.start == quorate::config::Start::Join
+        && matches!(quorate::storage::owner(&config.data_dir), Ok(None))
 }
 
 fn replica_config(

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_node::SessionLimits;
+use quorate_node::application::sessions::SessionLimits;
 use quorate_raft::{DriftBound, Limits};
 
 use crate::fault::Fault::{self, *};

@@ -53,21 +53,21 @@ mod executions;
 mod exemption;
 mod expected_log;
 mod fault;
-#[cfg_attr(not(api_check), doc(hidden))]
+#[doc(hidden)]
 pub mod history;
 mod incident;
 mod invariant;
 mod keyspace;
-#[cfg_attr(not(api_check), doc(hidden))]
+#[doc(hidden)]
 pub mod linearizable;
 mod liveness;
 mod marks;
-#[cfg_attr(not(api_check), doc(hidden))]
+#[doc(hidden)]
 pub mod model;
 mod name;
 mod network;
 mod ports;
-#[cfg_attr(not(api_check), doc(hidden))]
+#[doc(hidden)]
 pub mod profile;
 mod read_quorum;
 mod registers;
@@ -90,7 +90,7 @@ mod witness_copies;
 mod world;
 
 pub use testkit::{Counterexample, InvariantResult, Random, Simulation, Summary};
-#[cfg_attr(not(api_check), doc(hidden))]
+#[doc(hidden)]
 pub use {
     clients::Counts,
     digest::Digest,

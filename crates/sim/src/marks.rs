@@ -3,8 +3,8 @@
 //! Most marks come from the core's events, the rest from what the simulated world sees nodes do. A mark is neither
 //! a fault nor a failure. Many seeds together must reach every one.
 
+use quorate_node::application::sessions::Refusal;
 use quorate_node::driver::Failure;
-use quorate_node::sessions::Refusal;
 use quorate_raft::{Event, Rejection, StepDown};
 
 use crate::exemption::Exemption;
@@ -159,8 +159,6 @@ named_enum! {
         ListReceived,
         /// Such a snapshot was received after its stream had broken.
         ListResumed,
-        /// Such a snapshot was sent as a whole state.
-        ListExported,
     ];
 }
 

@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use quorate_node::application::sessions;
 use quorate_node::apply::{ApplyTask, Reading, Respond};
 use quorate_node::driver::{Driver, Failure, InputOf, Ports};
-use quorate_node::sessions;
 use quorate_raft::{Configuration, EntryId, Envelope, Event, Index, ReadLog, SendSnapshot, Write};
 
 use crate::clients::{RequestId, SessionReply};

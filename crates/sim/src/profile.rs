@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use quorate_node::SessionLimits;
+use quorate_node::application::sessions::SessionLimits;
 use quorate_raft::{DriftBound, Limits};
 
 use crate::fault::Fault;

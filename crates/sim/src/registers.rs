@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_node::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
+use quorate_node::contract::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 use quorate_raft::{EntryId, Index};
 
 use crate::digest::Digest;

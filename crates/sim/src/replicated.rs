@@ -5,11 +5,10 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_kv::{Keyspace, Proposal, Revision, Storage};
-use quorate_node::machine::{
-    ApplyError, DecodeResponseError, EncodeError, Machine, Repeatable, RestoreError, SnapshotError,
-};
-use quorate_node::sessions::{Reply, Sessions, Table};
+use quorate_kv::{Proposal, Revision};
+use quorate_node::application::sessions::{Reply, Sessions, Table};
+use quorate_node::application::{DecodeResponseError, Repeatable};
+use quorate_node::contract::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 use quorate_raft::{EntryId, Event, Index, Term};
 use quorate_segments::Segments;
 
@@ -159,24 +158,6 @@ impl Machine for Replicated {
             member.attach(segments);
         }
     }
-
-    fn export(
-        segments: Segments,
-        chunks: &mut Chunks<'_>,
-        out: &mut dyn FnMut(Bytes) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let chunks: Vec<Bytes> = chunks.collect::<io::Result<_>>()?;
-        let restored = Keyspace::restore_on(Storage::new(segments), &mut with_tag(KEYSPACE, &chunks));
-        let mut keyspace = restored.map_err(io::Error::other)?;
-        let mut whole = keyspace.begin_snapshot();
-        while let Some(chunk) = keyspace
-            .try_snapshot_chunk(&mut whole, EXPORTED_BYTES)
-            .map_err(io::Error::other)?
-        {
-            out(tagged(KEYSPACE, &chunk))?;
-        }
-        with_tag(SESSIONS, &chunks).try_for_each(|chunk| out(tagged(SESSIONS, &chunk?)))
-    }
 }
 
 fn tagged(tag: u8, bytes: &[u8]) -> Bytes {
@@ -240,7 +221,6 @@ impl Repeatable for Registers {
 /// No command of a session begins with this byte.
 const KEYSPACE: u8 = 0xff;
 const SESSIONS: u8 = 0;
-const EXPORTED_BYTES: usize = 4_000;
 
 const WRITTEN: u8 = 1;
 const SWAPPED: u8 = 2;

@@ -8,7 +8,7 @@ mod long_writes;
 /// The `sqlite.rs` example of release 0.2.1, unchanged.
 #[rustfmt::skip]
 #[allow(dead_code, clippy::all, clippy::restriction, clippy::pedantic, reason = "the file is frozen")]
-#[path = "../../../tests/released/programs/shop/sqlite.rs"]
+#[path = "../../../tests/released/sqlite_adapter.rs"]
 mod old_adapter;
 mod pages;
 mod store;

@@ -17,7 +17,6 @@
 mod accept;
 mod admit;
 mod certificate;
-mod compat;
 mod connect;
 mod files;
 mod handshake;
@@ -42,8 +41,6 @@ mod watch;
 
 pub use accept::{Acceptor, Clients, starts_with_tls};
 pub use certificate::{PeerCertificate, ShownChain};
-#[allow(deprecated)]
-pub use compat::*;
 pub use connect::{BlockingStream, Connector, Trust};
 pub use files::{KeyPairFiles, TlsError};
 pub use handshake::HandshakeError;

@@ -9,17 +9,17 @@ use rustls::pki_types::pem::PemObject;
 
 use crate::files::{TlsError, malformed};
 use crate::secret::ClusterSecret;
+use crate::text::decode_text;
 
 /// Reads all items of one kind from a file, in order.
 ///
 /// # Errors
 /// If the file is damaged, or is in another form that explains why it has no such item.
 pub(crate) fn items<T: PemObject>(file: &Path, bytes: &[u8]) -> Result<Vec<T>, TlsError> {
-    let text = bytes.strip_prefix(UTF8_MARK).unwrap_or(bytes);
-    let found: Result<Vec<T>, _> = T::pem_slice_iter(text).collect();
+    let found: Result<Vec<T>, _> = T::pem_slice_iter(decode_text(bytes).as_bytes()).collect();
     match found {
         Ok(items) if !items.is_empty() => Ok(items),
-        found => match unreadable_pem(text) {
+        found => match unreadable_pem(bytes) {
             Some(trouble) => Err(malformed(file, trouble)),
             None => found.map_err(|_| malformed(file, DAMAGED)),
         },
@@ -30,18 +30,13 @@ pub(crate) fn items<T: PemObject>(file: &Path, bytes: &[u8]) -> Result<Vec<T>, T
 /// nothing from the file.
 #[must_use]
 pub fn unreadable_pem(bytes: &[u8]) -> Option<&'static str> {
-    let has = |part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
-    let lines = || bytes.split(|&byte| byte == b'\n' || byte == b'\r');
-    let is_marker = |line: &&[u8]| line.starts_with(BEGIN) || line.starts_with(END);
-    let markers = bytes.windows(BEGIN.len()).filter(|part| part == &BEGIN).count()
-        + bytes.windows(END.len()).filter(|part| part == &END).count();
+    let text = decode_text(bytes);
+    let has = |part: &str| text.contains(part);
+    let lines = || text.split(['\n', '\r']);
+    let is_marker = |line: &&str| line.starts_with(BEGIN) || line.starts_with(END);
+    let markers = text.matches(BEGIN).count() + text.matches(END).count();
     if ClusterSecret::is_in(bytes) {
         Some("the file contains a cluster secret, but a PEM certificate or key is expected here")
-    } else if [[0xff, 0xfe], [0xfe, 0xff]]
-        .iter()
-        .any(|mark| bytes.starts_with(mark))
-    {
-        Some("the file is encoded as UTF-16: save it as ASCII or UTF-8")
     } else if is_pkcs12(bytes) {
         Some(
             "the file is in PKCS#12 format: convert it to PEM with \
@@ -53,11 +48,11 @@ pub fn unreadable_pem(bytes: &[u8]) -> Option<&'static str> {
              `openssl x509 -inform der -in FILE -out NEW` (for a private key, use `openssl pkey` with the \
              same options)",
         )
-    } else if has(b"ENCRYPTED") {
+    } else if has("ENCRYPTED") {
         Some("the private key is encrypted: decrypt it with `openssl pkey -in FILE -out NEW`")
     } else if markers == 0 {
         None
-    } else if has(b"-----\\n") || has(b"-----\\r\\n") {
+    } else if has("-----\\n") || has("-----\\r\\n") {
         Some("the PEM file contains literal \\n sequences: replace them with line breaks")
     } else if lines().filter(is_marker).count() < markers || lines().any(|line| !is_alone(line)) {
         Some(
@@ -72,12 +67,12 @@ pub fn unreadable_pem(bytes: &[u8]) -> Option<&'static str> {
 }
 
 /// True if a line that begins a section contains nothing else.
-fn is_alone(line: &[u8]) -> bool {
+fn is_alone(line: &str) -> bool {
     let Some(label) = line.strip_prefix(BEGIN) else {
         return true;
     };
-    let label = label.trim_ascii_end().strip_suffix(b"-----");
-    label.is_some_and(|label| !label.contains(&b'-'))
+    let label = label.trim_ascii_end().strip_suffix("-----");
+    label.is_some_and(|label| !label.contains('-'))
 }
 
 /// True if the bytes begin like a PKCS#12 file: a sequence with version 3, and then the type of its contents.
@@ -89,10 +84,8 @@ fn is_pkcs12(bytes: &[u8]) -> bool {
     skipped.starts_with(&[2, 1, 3, DER_SEQUENCE])
 }
 
-const BEGIN: &[u8] = b"-----BEGIN ";
-const END: &[u8] = b"-----END ";
-/// The byte order mark that some editors put before a text.
-const UTF8_MARK: &[u8] = &[0xef, 0xbb, 0xbf];
+const BEGIN: &str = "-----BEGIN ";
+const END: &str = "-----END ";
 /// The first byte of every sequence in DER form, and so of certificates and keys.
 pub(crate) const DER_SEQUENCE: u8 = 0x30;
 const DAMAGED: &str = "the PEM file is malformed: cannot decode the data between the BEGIN and END markers";

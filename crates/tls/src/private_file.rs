@@ -17,7 +17,7 @@ use crate::files::{TlsError, io_error};
 /// # Errors
 /// [`TlsError::Exists`] if the path exists, even as a dangling symbolic link. Another error if it cannot be written.
 pub fn create_private_file(file: &Path, text: &str) -> Result<(), TlsError> {
-    create(file, text).map_err(|error| {
+    create(file, text.as_bytes()).map_err(|error| {
         if error.kind() == io::ErrorKind::AlreadyExists {
             TlsError::Exists(file.to_owned())
         } else {
@@ -33,8 +33,8 @@ pub fn create_private_file(file: &Path, text: &str) -> Result<(), TlsError> {
 ///
 /// # Errors
 /// If the file cannot be written, or its owner cannot be preserved.
-pub fn replace_private_file(file: &Path, text: &str) -> Result<(), TlsError> {
-    replace_or_create(file, text, 0o660)
+pub fn replace_private_file(file: &Path, text: impl AsRef<[u8]>) -> Result<(), TlsError> {
+    replace_or_create(file, text.as_ref(), 0o660)
 }
 
 /// Like [`replace_private_file`], but other users who may read the existing file keep that permission.
@@ -42,10 +42,10 @@ pub fn replace_private_file(file: &Path, text: &str) -> Result<(), TlsError> {
 /// # Errors
 /// As [`replace_private_file`].
 pub fn replace_shared_file(file: &Path, text: &str) -> Result<(), TlsError> {
-    replace_or_create(file, text, 0o664)
+    replace_or_create(file, text.as_bytes(), 0o664)
 }
 
-fn replace_or_create(file: &Path, text: &str, kept_mode: u32) -> Result<(), TlsError> {
+fn replace_or_create(file: &Path, text: &[u8], kept_mode: u32) -> Result<(), TlsError> {
     let written = match fs::canonicalize(file) {
         Ok(target) => replace(&target, text, kept_mode),
         Err(error) if error.kind() == io::ErrorKind::NotFound => create(file, text),
@@ -54,14 +54,14 @@ fn replace_or_create(file: &Path, text: &str, kept_mode: u32) -> Result<(), TlsE
     written.map_err(|error| io_error(file, error))
 }
 
-fn create(file: &Path, text: &str) -> io::Result<()> {
+fn create(file: &Path, text: &[u8]) -> io::Result<()> {
     let draft = write_draft(file, text)?;
     draft.as_file().sync_all()?;
     draft.persist_noclobber(file)?;
     File::open(directory_of(file))?.sync_all()
 }
 
-fn replace(file: &Path, text: &str, kept_mode: u32) -> io::Result<()> {
+fn replace(file: &Path, text: &[u8], kept_mode: u32) -> io::Result<()> {
     let existing = fs::metadata(file)?;
     if !existing.is_file() {
         return Err(io::Error::other("not a regular file"));
@@ -76,9 +76,9 @@ fn replace(file: &Path, text: &str, kept_mode: u32) -> io::Result<()> {
     File::open(directory_of(file))?.sync_all()
 }
 
-fn write_draft(file: &Path, text: &str) -> io::Result<NamedTempFile> {
+fn write_draft(file: &Path, text: &[u8]) -> io::Result<NamedTempFile> {
     let mut draft = NamedTempFile::new_in(directory_of(file))?;
-    draft.as_file_mut().write_all(text.as_bytes())?;
+    draft.as_file_mut().write_all(text)?;
     Ok(draft)
 }
 

@@ -149,17 +149,19 @@ fn a_file_in_another_form_is_read_or_refused_with_the_remedy() {
     };
     let with_mark = format!("\u{feff}{key}");
     let with_text = format!("Here is the key:\r\n{}", key.replace('\n', "\r\n"));
-    for text in [&with_mark, &with_text, key.trim_end()] {
+    let utf16 = Vec::from_iter(with_mark.encode_utf16().flat_map(u16::to_le_bytes));
+    for contents in [
+        with_mark.as_bytes(),
+        with_text.as_bytes(),
+        key.trim_end().as_bytes(),
+        &utf16,
+    ] {
         let pair = KeyPairFiles {
-            key_file: file(text.as_bytes()),
+            key_file: file(contents),
             ..good.clone()
         };
         Acceptor::open(pair, &Clients::Anyone, &[]).unwrap();
     }
-    let utf16: Vec<u8> = [0xff, 0xfe]
-        .into_iter()
-        .chain(key.encode_utf16().flat_map(u16::to_le_bytes))
-        .collect();
     let certificate = fs::read_to_string(&good.cert_file).unwrap();
     for (contents, trouble) in [
         (key.replace('\n', "").as_bytes(), "missing line breaks"),
@@ -172,7 +174,6 @@ fn a_file_in_another_form_is_read_or_refused_with_the_remedy() {
             key.replace("PRIVATE", "ENCRYPTED PRIVATE").as_bytes(),
             "openssl pkey",
         ),
-        (&utf16, "UTF-16"),
         (&[0x30, 0x82, 1, 1, 2, 1, 0, 0x30], "-inform der"),
         (&[0x30, 0x82, 1, 1, 2, 1, 3, 0x30], "openssl pkcs12"),
         (b"", "no PEM-encoded private key"),

@@ -317,11 +317,6 @@ impl CheckpointReader {
         self.whole_crc
     }
 
-    /// True if a chunk has no bytes.
-    pub fn has_empty_chunk(&self) -> bool {
-        self.chunks.iter().any(|chunk| chunk.length == 0)
-    }
-
     /// Reads one chunk and checks it. The first chunk has the number 0.
     pub fn chunk(&self, index: u32) -> Result<Bytes, CheckpointError> {
         let location = usize::try_from(index).ok().and_then(|at| self.chunks.get(at));

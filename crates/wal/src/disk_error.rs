@@ -33,8 +33,6 @@ pub enum Operation {
     Sync,
     /// Writing to a file.
     Write,
-    /// Anything else, with its verb.
-    Other(&'static str),
 }
 
 impl Operation {
@@ -54,7 +52,6 @@ impl Operation {
             Self::Shorten => "truncate",
             Self::Sync => "sync",
             Self::Write => "write",
-            Self::Other(verb) => verb,
         }
     }
 }

@@ -28,7 +28,6 @@
 mod admit;
 pub mod checkpoint;
 mod checkpoint_layout;
-mod compat;
 pub mod disk;
 pub mod disk_error;
 pub mod error;
@@ -67,7 +66,6 @@ pub use checkpoint::{
     CheckpointError, CheckpointReader, CheckpointWriter, list_checkpoints, remove_checkpoint,
     remove_unfinished_checkpoints,
 };
-pub use compat::io_failure;
 pub use disk::{Disk, DiskFile, FreeingPace, OpenMode, is_full, is_unreadable};
 pub use error::{LockError, OpenError, ReadError, WalError};
 pub use folder::Folder;

@@ -1,7 +1,7 @@
 //! What a member receives while three of them elect a leader and replicate.
 
 use bytes::{Bytes, BytesMut};
-use quorate::codec::frame::{HEADER_BYTES, encode_message};
+use quorate_node::codec::frame::{HEADER_BYTES, encode_message};
 use quorate_raft::{
     Config, Configuration, Consistency, Envelope, GroupId, Input, Limits, MemberKind, Node, NodeId, Proposal,
     Session, Stored, Ticket,

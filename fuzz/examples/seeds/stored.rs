@@ -2,10 +2,10 @@
 
 use crate::{counter::Counter, tagged};
 use bytes::{Bytes, BytesMut};
-use quorate::codec::stored::{encode_hard_state, encode_payload, encode_snapshot_meta};
+use quorate_node::codec::stored::{encode_hard_state, encode_payload, encode_snapshot_meta};
 use quorate::sessions::command::Moment;
-use quorate::sessions::{Command, Seq, SessionId, TimeToLive};
-use quorate::{Machine, SessionLimits, Sessions, Typed};
+use quorate::sessions::{Command, Seq, SessionId, TimeToLive, Sessions};
+use quorate::{Machine, SessionLimits, Typed};
 use quorate_raft::{Configuration, EntryId, HardState, Index, NodeId, Payload, SnapshotMeta, Term};
 use std::sync::Arc;
 use std::time::Duration;

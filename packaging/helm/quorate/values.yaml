@@ -24,10 +24,6 @@ extraEnv: []
 
 ## Recovery and safety checks
 
-# Superseded by `kubectl exec -it quorate-0 -- quorate recover`. Rebuilds the cluster from one surviving member, given as
-# `NAME CLUSTER-ID INDEX@TERM`. Setting this value does not restart the pods.
-recover: ""
-
 # Prevent the members from bootstrapping a new, empty cluster if all volumes are lost after the initial bootstrap. The
 # members wait for a restore instead.
 preventEmptyRestart: true

@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate_mutants::{Area, Mutant, Switch};
-use quorate_node::StateMachine;
+use quorate_node::application::StateMachine;
 use quorate_sim::model::{Bounds, Counterexample, Flaw, Start, explore_from, explore_reads};
 use quorate_sim::{Failure, Kind, Options, Report, Scenario, Simulation, Time};
 use serde::{Deserialize, Serialize};

@@ -195,14 +195,12 @@ mutants! {
     M135 Healing "Old data is deleted while its repairs are only in memory.";
     M136 Healing "Old data makes room on a small disk, whether or not two other voters have it.";
     M137 Healing "The old data of another cluster is deleted too.";
-    M138 Healing "The old members go on while the survivor in their list is silent.";
     M139 Healing "A caller with a new start is admitted without a call back.";
     M140 Membership "A member that has refused a leader takes a snapshot after a restart.";
     M141 Keyspace "A start removes segments before the name of the newest snapshot is durable.";
     M142 Healing "A member moves to whichever listed address a copy of its directory answers at.";
     M143 Healing "A member without a leader goes on although the survivor of its cluster has refused it.";
     M144 Healing "A directory is retired although its log has the last entry that it has acknowledged.";
-    M145 Healing "A survivor begins a new cluster although its log does not end where the line says.";
     M146 Client "The clock that is furthest ahead is the cluster's time.";
     M147 Backup "A write is safe once it is shipped, whether or not a full copy leads to it.";
     M148 Backup "The bucket is checked only once after each full copy.";

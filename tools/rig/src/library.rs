@@ -13,7 +13,8 @@ use anyhow::Context;
 use bytes::Bytes;
 use clap::ValueEnum;
 use quorate::machine::{ApplyError, EncodeError, RestoreError, SnapshotError};
-use quorate::{Config, EntryId, LocalNetwork, Machine, NodeId, Replica, RoleKind};
+use quorate::raft::{EntryId, RoleKind};
+use quorate::{Config, LocalNetwork, Machine, NodeId, Replica};
 
 #[derive(clap::Args)]
 pub(crate) struct Options {

@@ -2,7 +2,7 @@
 //!
 //! - A line `a -> b, c` of the picture says that the crate in the folder `a` depends on `b` and `c`, and on no other
 //!   crate of the workspace. Only normal dependencies count: tests may use any crate.
-//! - A crate is published if it is in `crates/`, and not if it is in `tools/`.
+//! - Only crates in `crates/` may be published.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -64,8 +64,8 @@ fn real(metadata: &Value) -> Result<Arrows<'_>> {
         let mut folders = manifest.rsplit('/').skip(1);
         let from = folders.next().unwrap_or_default();
         ensure!(
-            package["publish"].is_null() == (folders.next() == Some("crates")),
-            "{from} is in the wrong folder: published crates are in crates/, and those with `publish = false` in tools/"
+            !package["publish"].is_null() || folders.next() == Some("crates"),
+            "{from} is in the wrong folder: move it to crates/, or set `publish = false`"
         );
         for dependency in package["dependencies"].as_array().into_iter().flatten() {
             // Only the crates of the workspace have a path.

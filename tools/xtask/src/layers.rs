@@ -1,8 +1,8 @@
 //! Checks the dependencies between the top-level modules of the `node` crate, including their unit tests.
 //!
 //! - The modules form no cycle.
-//! - Only the facade, which keeps released paths, uses `application`.
-//! - No module imports through the facade or a re-export at the crate root, which could hide either violation.
+//! - No other module uses `application`.
+//! - No module imports through a re-export at the crate root, which could hide either violation.
 //!
 //! A dependency is a path that reaches the crate root through `crate` or `super`. Method calls are not resolved.
 
@@ -32,13 +32,12 @@ fn check_sources(directory: &Path) -> Result<()> {
 
     for (module, dependencies) in &graph {
         for dependency in dependencies {
-            let is_reexport = !graph.contains_key(dependency) || FACADE.contains(&dependency.as_str());
             ensure!(
-                !is_reexport,
+                graph.contains_key(dependency),
                 "`{module}` uses the re-export `crate::{dependency}`; import from the defining module"
             );
             ensure!(
-                dependency != APPLICATION || FACADE.contains(&module.as_str()),
+                dependency != APPLICATION,
                 "`{module}` must not use `{APPLICATION}`; call the state machine through `contract`"
             );
         }
@@ -102,7 +101,6 @@ fn check_acyclic<'a>(
 
 const SOURCES: &str = "crates/node/src";
 const APPLICATION: &str = "application";
-const FACADE: [&str; 2] = ["compat", "machine"];
 
 #[cfg(test)]
 mod tests {
@@ -112,8 +110,7 @@ mod tests {
     fn check_with(file: &str, source: &str) -> Result<(), String> {
         let directory = tempfile::tempdir().unwrap();
         for (file, source) in [
-            ("lib.rs", "pub use crate::machine::Typed;"),
-            ("machine.rs", "pub use crate::application::Typed;"),
+            ("lib.rs", "pub use crate::application::Typed;"),
             ("application/mod.rs", "use crate::contract::Machine;"),
             ("apply.rs", "use crate::storage::Storage;"),
             ("storage/mod.rs", "use super::contract::Machine;"),
@@ -149,7 +146,7 @@ mod tests {
 
     #[test]
     fn imports_through_reexports_are_rejected() {
-        for source in ["use crate::machine::Typed;", "use crate::Typed;", "use crate::*;"] {
+        for source in ["use crate::Typed;", "use crate::*;"] {
             let error = check_with("apply/view.rs", source).unwrap_err();
             assert!(error.starts_with("`apply` uses the re-export"), "{error}");
         }

@@ -13,7 +13,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_node::Machine;
+use quorate_node::contract::Machine;
 use quorate_node::replay::Replay;
 use quorate_node::storage::{SNAPSHOTS_DIR, Snapshots, StorageError};
 use quorate_raft::EntryId;

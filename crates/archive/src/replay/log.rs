@@ -20,7 +20,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use quorate_node::Machine;
+use quorate_node::contract::Machine;
 use quorate_raft::{Entry, EntryId, Payload};
 
 use super::{Moment, Replayed};

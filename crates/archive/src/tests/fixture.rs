@@ -10,10 +10,9 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use bytes::Bytes;
-use quorate_node::Machine;
 use quorate_node::codec::Incarnation;
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::machine::{ApplyError, EncodeError, RestoreError, SnapshotError};
+use quorate_node::contract::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 use quorate_node::storage::{Identity, Options, Storage};
 use quorate_raft::{Configuration, EntryId, GroupId, NodeId};
 use quorate_wal::locks::Mutex;

@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use bytes::{Buf, Bytes};
-use quorate_node::Machine;
-use quorate_node::machine::{ApplyError, EncodeError, RestoreError, SnapshotError};
+use quorate_node::contract::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 use quorate_raft::{EntryId, Index};
 use quorate_segments::{Options, Position, Segments};
 use quorate_wal::{Disk, MemDisk};

@@ -282,8 +282,8 @@ impl Tracker {
                 self.seats.insert(*node, member.backup.seat);
             }
 
-            // Progress at another location does not apply to this one. Release 0.2.0 reports no URL, and is trusted.
-            let has_other_url = member.backup.url_checksum.is_some_and(|url| url != own_url);
+            // Progress at another location does not apply to this one.
+            let has_other_url = member.backup.url_checksum != Some(own_url);
             // `verdict.node` is this member. Its own earlier report could raise a safe index that it has just lowered.
             if *node == verdict.node || has_other_url {
                 continue;

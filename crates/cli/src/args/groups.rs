@@ -18,6 +18,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &["credentials", "secret", "reset-root-password"],
     ),
     ("Back up and recover", &["backup", "snapshot", "recover"]),
+    #[cfg(feature = "laboratory")]
     ("Learn Raft", &["learn", "lab", "sim"]),
     ("Get help", &["docs", "help", "version", "completion", "man"]),
 ];
@@ -60,23 +61,6 @@ mod tests {
         assert!(text.contains("\nBack up and recover:\n  backup  "), "{text}");
         for line in text.lines() {
             assert!(line.chars().count() <= 100, "{line}");
-        }
-    }
-
-    #[test]
-    fn superseded_commands_are_hidden_and_name_their_replacement() {
-        for (parent, name, replacement) in [
-            ("member", "add", "cluster file"),
-            ("member", "remove", "cluster file"),
-            ("member", "promote", "quorate ctl member promote"),
-            ("snapshot", "downgrade", "quorate docs upgrading"),
-            ("ctl", "follow", "quorate migrate"),
-        ] {
-            let listing = help(&[parent.into()]).unwrap();
-            assert!(!listing.contains(&format!("\n  {name} ")), "{listing}");
-            let text = help(&[parent.into(), name.into()]).unwrap();
-            let words = Vec::from_iter(text.split_whitespace()).join(" ");
-            assert!(words.contains(replacement), "{text}");
         }
     }
 }

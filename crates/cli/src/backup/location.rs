@@ -3,9 +3,9 @@
 use crate::local_member::service::{self, ServiceEnvironment};
 use crate::selection;
 use anyhow::Context;
-use quorate_ctl::cluster_file::ClusterFile;
 use quorate_ctl::endpoint::without_user;
-use quorate_ctl::output;
+use quorate_operations::cluster_file::ClusterFile;
+use quorate_operations::terminal::output;
 use quorate_server::archive::{ArchiveConfig, ArchiveError};
 use std::env;
 use std::ffi::OsStr;

@@ -5,10 +5,10 @@ use crate::selection::{self, Candidate};
 use anyhow::{Context, ensure};
 use clap::Args;
 use quorate_ctl::admin::Admin;
-use quorate_ctl::cluster_file::{self, ClusterFile};
 use quorate_ctl::credentials::{self, Credentials};
 use quorate_ctl::list;
-use quorate_ctl::output::shell_word;
+use quorate_operations::cluster_file::{self, ClusterFile};
+use quorate_operations::terminal::output::shell_word;
 use std::path::{Path, PathBuf};
 
 /// The flags of commands that need the cluster secret. They do not connect with the administrator's credentials, so

@@ -3,7 +3,7 @@
 use super::access::Session;
 use super::survey::Survey;
 use quorate_ctl::credentials::unix_now;
-use quorate_ctl::output;
+use quorate_operations::terminal::output;
 use quorate_tls::CertificateRecord;
 
 /// The state of a certificate that has not been revoked.

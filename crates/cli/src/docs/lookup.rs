@@ -1,6 +1,6 @@
 //! Resolves a page name or a link to the text that it refers to.
 
-use super::pages::{MOVED_PAGES, MOVED_SECTIONS, PAGES, Page};
+use super::pages::{PAGES, Page};
 use super::sections::{anchor, sections};
 use std::fmt;
 
@@ -25,9 +25,6 @@ pub(super) fn find(reference: &str, section: Option<&str>) -> Result<&'static st
     let section = section.unwrap_or(fragment);
     let pages: Vec<&Page> = PAGES.iter().filter(|page| refers_to(target, page)).collect();
     let Some(&first) = pages.first() else {
-        if let Some(current) = moved_page(target) {
-            return find(current, Some(section).filter(|section| !section.is_empty()));
-        }
         return Err(match developer_page(reference) {
             Some(path) => LookupError::DeveloperPage(path.to_owned()),
             None => LookupError::UnknownPage(target.to_owned(), section.to_owned()),
@@ -49,14 +46,6 @@ fn refers_to(target: &str, page: &Page) -> bool {
     target.eq_ignore_ascii_case(page.name) || PAGES.iter().any(links_to_page)
 }
 
-/// What replaces a former page, given its name, its path, or a link to it.
-fn moved_page(target: &str) -> Option<&'static str> {
-    let path_end = format!("/{}", target.trim_start_matches("../"));
-    let is_meant = |former: &str| former.eq_ignore_ascii_case(target) || former.ends_with(&path_end);
-    let found = MOVED_PAGES.iter().find(|(former, _)| is_meant(former));
-    found.map(|(_, current)| *current)
-}
-
 /// The repository path of a relative `link` in the file `source`, or `None` if the link leaves the repository.
 fn resolve(source: &str, link: &str) -> Option<String> {
     let mut parts: Vec<&str> = source.split('/').collect();
@@ -76,10 +65,6 @@ fn text(page: &Page, section: &str) -> Option<&'static str> {
         return Some(page.text);
     }
     let wanted = anchor(section);
-    let reference = format!("{}#{wanted}", page.name);
-    if let Some((_, current)) = MOVED_SECTIONS.iter().find(|(former, _)| *former == reference) {
-        return find(current, None).ok();
-    }
     let found = sections(page.text)
         .into_iter()
         .find(|section| section.anchor == wanted);
@@ -227,17 +212,6 @@ mod tests {
             ("", None),
         ] {
             assert_eq!(closest_page(name), expected, "{name}");
-        }
-    }
-
-    #[test]
-    fn former_names_resolve_to_current_text() {
-        for (former, current) in MOVED_PAGES.iter().chain(MOVED_SECTIONS) {
-            assert_eq!(
-                find(former, None).unwrap(),
-                find(current, None).unwrap(),
-                "{former}"
-            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! `quorate docs`: prints and searches the manual that is embedded in the binary.
 //!
 //! - Pages are printed as their Markdown source, without a pager.
-//! - A link between two embedded pages, or a path that an earlier release prints, is a valid `PAGE`.
+//! - A link between two embedded pages is a valid `PAGE`.
 
 mod lookup;
 mod pages;
@@ -10,8 +10,8 @@ mod sections;
 
 use clap::Args;
 use lookup::LookupError;
-use pages::{Page, listed_pages};
-use quorate_ctl::output;
+use pages::{PAGES, Page};
+use quorate_operations::terminal::output;
 use sections::{Section, sections};
 
 /// The arguments of `quorate docs`.
@@ -47,8 +47,10 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 
 fn contents() -> String {
     let title = |page: &Page| sections(page.text).first().map_or("", |section| section.title);
-    let width = listed_pages().map(|page| page.name.len()).max().unwrap_or(0);
-    let lines = listed_pages().map(|page| format!("{:width$}  {}\n", page.name, title(page)));
+    let width = PAGES.iter().map(|page| page.name.len()).max().unwrap_or(0);
+    let lines = PAGES
+        .iter()
+        .map(|page| format!("{:width$}  {}\n", page.name, title(page)));
     let list: String = lines.collect();
     format!(
         "{list}\nRead a page with `quorate docs PAGE [SECTION]`, or search with `quorate docs --search TEXT`.\n"

@@ -1,6 +1,4 @@
-//! The embedded pages, and the names that earlier releases used for them.
-//!
-//! The directory `manual` holds symbolic links, which `cargo package` replaces with the files.
+//! The embedded pages.
 
 /// A page of the manual.
 #[derive(Debug)]
@@ -18,7 +16,7 @@ macro_rules! page {
         Page {
             name: $name,
             path: concat!($directory, $file),
-            text: include_str!(concat!("../../manual/", $file)),
+            text: include_str!(concat!("../../../../", $directory, $file)),
         }
     };
 }
@@ -96,92 +94,5 @@ pub(super) static PAGES: &[Page] = &[
         "docs/",
         "internals/library-corner-cases.md"
     ),
-    page!("ctl-follow", "docs/", "internals/ctl-follow.md"),
     page!("changelog", "", "CHANGELOG.md"),
-];
-
-/// The pages that are listed and searched. A page about a superseded command is only printed on request.
-pub(super) fn listed_pages() -> impl Iterator<Item = &'static Page> {
-    PAGES.iter().filter(|page| page.name != "ctl-follow")
-}
-
-/// Former names and paths, each with the page or section that replaces it. Older members in a mixed cluster print them.
-pub(super) const MOVED_PAGES: &[(&str, &str)] = &[
-    ("custom-deployment", "etcd-flags"),
-    ("membership", "architecture#automatic-membership-changes"),
-    ("overload-protection", "architecture#overload-protection"),
-    ("when-to-use", "overview#when-to-use-quorate"),
-    ("docs/1-start/choosing.md", "overview#when-to-use-quorate"),
-    ("docs/1-start/exams.md", "external-tests"),
-    ("docs/1-start/external-tests.md", "external-tests"),
-    ("docs/1-start/supported-platforms.md", "supported-platforms"),
-    ("docs/1-start/systems.md", "supported-platforms"),
-    ("docs/1-start/when-to-use.md", "overview#when-to-use-quorate"),
-    ("docs/2-concepts/budget.md", "architecture#overload-protection"),
-    (
-        "docs/2-concepts/members.md",
-        "architecture#automatic-membership-changes",
-    ),
-    (
-        "docs/2-concepts/membership.md",
-        "architecture#automatic-membership-changes",
-    ),
-    (
-        "docs/2-concepts/overload-protection.md",
-        "architecture#overload-protection",
-    ),
-    ("docs/2-concepts/storage.md", "storage"),
-    ("docs/3-run/control-plane.md", "kubernetes-control-plane"),
-    ("docs/3-run/custom-deployment.md", "etcd-flags"),
-    ("docs/3-run/machines.md", "etcd-flags"),
-    ("docs/3-run/migrating.md", "migration"),
-    ("docs/3-run/recovery.md", "disaster-recovery"),
-    ("docs/3-run/tls.md", "tls"),
-    ("docs/5-learn/lab.md", "laboratory"),
-    ("docs/6-reference/clients.md", "supported-platforms#clients"),
-    ("docs/6-reference/ctl-follow.md", "ctl-follow"),
-    ("docs/6-reference/messages.md", "log-messages"),
-    ("docs/6-reference/usage.md", "usage-reports"),
-    ("docs/backups.md", "backups"),
-    ("docs/configuration.md", "configuration"),
-    ("docs/kubernetes.md", "helm"),
-    ("docs/migrating.md", "migration"),
-    ("docs/operating.md", "disaster-recovery"),
-];
-
-/// The sections that earlier releases print, under the page's current name, each with the section that replaces it.
-pub(super) const MOVED_SECTIONS: &[(&str, &str)] = &[
-    (
-        "backups#restoring-a-cluster-manually",
-        "etcd-flags#restoring-a-cluster-manually",
-    ),
-    (
-        "disaster-recovery#a-lost-majority",
-        "disaster-recovery#quorum-loss",
-    ),
-    (
-        "disaster-recovery#a-lost-value",
-        "disaster-recovery#unrecoverable-values",
-    ),
-    (
-        "disaster-recovery#no-space-is-left",
-        "disaster-recovery#disk-full-or-quota-exceeded",
-    ),
-    (
-        "disaster-recovery#one-member-is-lost",
-        "disaster-recovery#replacing-a-failed-member",
-    ),
-    (
-        "disaster-recovery#restoring-a-backup",
-        "backups#restoring-a-backup",
-    ),
-    ("disaster-recovery#two-histories", "disaster-recovery#split-brain"),
-    (
-        "migration#if-a-lost-cluster-returns",
-        "migration#troubleshooting-a-live-migration",
-    ),
-    (
-        "migration#when-something-fails",
-        "migration#troubleshooting-a-live-migration",
-    ),
 ];

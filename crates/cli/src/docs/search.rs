@@ -3,7 +3,7 @@
 //! The score is Okapi BM25 over word stems: rare words count more than common ones, and repeating a word helps less and
 //! less. A word in a heading counts as several in the text, and a guide ranks above a reference page.
 
-use super::pages::{Page, listed_pages};
+use super::pages::{PAGES, Page};
 use super::sections::{Section, sections};
 use rust_stemmers::{Algorithm, Stemmer};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ struct Document {
 
 /// The sections that best match `query`, best first.
 pub(super) fn search(query: &str) -> Vec<(&'static Page, Section<'static>)> {
-    let documents = Vec::from_iter(listed_pages().flat_map(documents_of));
+    let documents = Vec::from_iter(PAGES.iter().flat_map(documents_of));
     let total = count(documents.iter());
     let average_length = documents.iter().map(|document| document.length).sum::<f64>() / total;
 

@@ -12,11 +12,11 @@ use crate::start::{DEFAULT_RETENTION, check_contents};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use quorate_ctl::credentials::Credentials;
-use quorate_ctl::output;
 use quorate_operations::cluster_file::creation::NewCluster;
 use quorate_operations::cluster_file::{
     self, ClusterFile, ExternalTls, Settings, TlsMode, parse_client_host,
 };
+use quorate_operations::terminal::output;
 use quorate_tls::ClusterSecret;
 use std::fs::{self, DirBuilder, File};
 use std::num::NonZeroU16;

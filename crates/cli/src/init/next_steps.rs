@@ -2,9 +2,9 @@
 
 use super::{ADMIN_DIRECTORY, ADMIN_VALID_DAYS};
 use crate::credentials::export_command;
-use quorate_ctl::cluster_file::{ClusterFile, FILE_NAME, ListedMember, is_loopback_host};
-use quorate_ctl::output::shell_word;
 use quorate_operations::cluster_file::creation::backup_note;
+use quorate_operations::cluster_file::{ClusterFile, FILE_NAME, ListedMember, is_loopback_host};
+use quorate_operations::terminal::output::shell_word;
 use std::path::Path;
 
 pub(super) fn text(file: &ClusterFile, directory: &Path) -> String {

@@ -5,7 +5,7 @@
 
 use crate::local_member::service::{ESCAPED, ServiceEnvironment};
 use crate::start::etcd_flags::VARIABLES;
-use quorate_ctl::output::shell_word;
+use quorate_operations::terminal::output::shell_word;
 
 /// An environment file. Its text may contain object storage credentials.
 pub(super) struct Environment {

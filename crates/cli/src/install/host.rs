@@ -9,7 +9,7 @@ use crate::local_member::service::{self, ServiceEnvironment};
 use anyhow::{Context, bail, ensure};
 use quorate::PeerDialer;
 use quorate::config::Plaintext;
-use quorate_ctl::cluster_file::ClusterFile;
+use quorate_operations::cluster_file::ClusterFile;
 use quorate_operations::cluster_file::marker::Markers;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};

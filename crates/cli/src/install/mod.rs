@@ -20,7 +20,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use host::{Host, StagedFile, Unit};
 use plan::Plan;
-use quorate_ctl::output;
+use quorate_operations::terminal::output;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 

@@ -7,7 +7,7 @@ use crate::local_member::LocalMember;
 use crate::local_member::service::{self, ServiceEnvironment};
 use crate::{args, start};
 use anyhow::{Context, anyhow, bail, ensure};
-use quorate_ctl::cluster_file::{ClusterFile, ListedMember};
+use quorate_operations::cluster_file::{ClusterFile, ListedMember};
 use quorate_server::Url;
 use std::io::Write;
 use std::net::IpAddr;

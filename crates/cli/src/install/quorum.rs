@@ -1,7 +1,6 @@
 //! Keeps a restart from costing the cluster its quorum while another voter is down.
 //!
-//! The member's report names the voters, but takes seconds to show a failure, and an older release has no report. So
-//! the peer ports are probed too.
+//! The member's report names the voters, but takes seconds to show a failure. So the peer ports are probed too.
 
 use super::host::Host;
 use super::plan::Plan;
@@ -9,7 +8,7 @@ use anyhow::ensure;
 use bytes::Bytes;
 use futures::future::join_all;
 use quorate::managed::Site;
-use quorate_ctl::cluster_file::ListedMember;
+use quorate_operations::cluster_file::ListedMember;
 use quorate_server::Url;
 use serde_json::Value;
 use std::collections::BTreeMap;

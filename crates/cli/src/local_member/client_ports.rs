@@ -6,8 +6,8 @@
 use super::LocalMember;
 use quorate::PeerTls;
 use quorate::recovery::{Liveness, SourceId, Survey};
-use quorate_ctl::cluster_file::client_port;
 use quorate_ctl::{ClusterFlags, diagnosis};
+use quorate_operations::cluster_file::client_port;
 use quorate_server::view::Verdict;
 use std::collections::BTreeSet;
 use tokio::time::Instant;
@@ -59,8 +59,8 @@ impl LocalMember {
 
     /// Assumes that the client port is the same as this member's, or is just below the peer port.
     fn likely_client_urls(&self, peer_address: &str) -> Option<BTreeSet<String>> {
-        let (host, peer_port) = peer_address.rsplit_once(':')?;
-        let conventional = client_port(peer_port.parse().ok()?);
+        let (host, peer_port) = quorate::split_address(peer_address)?;
+        let conventional = client_port(peer_port);
         let mut urls = BTreeSet::new();
         for own in self
             .config
@@ -68,8 +68,12 @@ impl LocalMember {
             .iter()
             .filter(|url| url.socket().is_none())
         {
-            let scheme = own.scheme().prefix();
-            urls.extend([own.port(), conventional].map(|port| format!("{scheme}{host}:{port}")));
+            let url = |port| {
+                quorate_server::Url::new(host, port)
+                    .with_scheme(own.scheme())
+                    .to_string()
+            };
+            urls.extend([own.port(), conventional].map(url));
         }
         Some(urls)
     }

@@ -9,8 +9,8 @@ use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_etcd_api::etcdserverpb::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberPromoteRequest,
-    MemberRemoveRequest, StatusRequest, StatusResponse,
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberRemoveRequest, StatusRequest,
+    StatusResponse,
 };
 use quorate_etcd_api::own_member_urls;
 use quorate_server::view::Verdict;
@@ -40,7 +40,7 @@ pub(super) struct Cluster {
 /// The ids of the members whose roles etcd's messages cannot express.
 #[derive(Clone, Default)]
 pub(super) struct Roles {
-    /// `None` if the server does not report them: etcd, or Quorate before 0.2.2.
+    /// `None` if the server does not report them, as etcd does not.
     witnesses: Option<BTreeSet<u64>>,
     standbys: BTreeSet<u64>,
 }
@@ -75,7 +75,6 @@ impl Roles {
 pub(super) struct NewMember {
     pub(super) name: String,
     pub(super) peer_url: Url,
-    kind: &'static str,
     /// The URLs at which it will serve clients, or none if they are not known.
     pub(super) client_urls: Vec<String>,
     pub(super) data_dir: PathBuf,
@@ -85,23 +84,13 @@ pub(super) struct NewMember {
 
 impl NewMember {
     /// A member that keeps data.
-    pub(super) fn full(name: String, peer_url: Url) -> Self {
+    pub(super) fn new(name: String, peer_url: Url) -> Self {
         Self {
             data_dir: format!("{name}.quorate").into(),
             name,
             peer_url,
-            kind: "full",
             client_urls: Vec::new(),
             asks_for_certificates: false,
-        }
-    }
-
-    /// A member that votes, but keeps no data.
-    pub(super) fn witness(name: String, peer_url: Url) -> Self {
-        let kind = "witness";
-        Self {
-            kind,
-            ..Self::full(name, peer_url)
         }
     }
 
@@ -256,7 +245,6 @@ impl Cluster {
             });
             let metadata = request.metadata_mut();
             metadata.insert("quorate-name", name.clone());
-            metadata.insert("quorate-kind", AsciiMetadataValue::from_static(new.kind));
             if let Some(dead) = dead
                 && let Ok(dead) = AsciiMetadataValue::try_from(format!("{dead:016x}"))
             {
@@ -308,19 +296,6 @@ impl Cluster {
                 member.id
             ),
         }
-    }
-
-    /// Promotes a learner, and returns the members after that.
-    ///
-    /// # Errors
-    ///
-    /// If it is refused, or no endpoint answers.
-    pub(super) async fn promote(&self, id: u64) -> anyhow::Result<Vec<Member>> {
-        let promote = async |mut client: ClusterClient<AuthenticatedChannel>| {
-            let promoted = client.member_promote(MemberPromoteRequest { id }).await?;
-            Ok(promoted.into_inner().members)
-        };
-        self.ask(promote).await
     }
 
     /// The status of the first endpoint that answers.

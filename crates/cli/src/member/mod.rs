@@ -1,4 +1,4 @@
-//! `quorate member`: lists and changes the members of a cluster.
+//! `quorate member`: lists the members of a cluster, and replaces a failed one.
 //!
 //! - It asks any endpoint that answers. A change is passed on to the leader, and goes on there if this
 //!   command is stopped.
@@ -12,12 +12,11 @@ mod show;
 use clap::{Args, Subcommand};
 use cluster::{Cluster, NewMember};
 pub(crate) use cluster::{certificate_flags, guessed_client_url};
+use quorate_ctl::ClusterFlags;
 use quorate_ctl::endpoint::TlsFlags;
-use quorate_ctl::{ClusterFlags, output};
+use quorate_operations::terminal::{Output, output};
 use quorate_server::Url;
 use std::path::PathBuf;
-
-use quorate_operations::terminal::Output;
 
 /// The arguments of `quorate member`.
 #[derive(Args)]
@@ -38,40 +37,6 @@ enum Action {
     List {
         #[command(flatten)]
         common: Common,
-    },
-    /// Superseded: to add a member, add its line to the cluster file. With etcd's flags, use `quorate ctl member add`
-    ///
-    /// This command adds a member and prints the command to start it. By default, the member is promoted from learner
-    /// to voting member once it has caught up with the leader.
-    #[command(
-        hide = true,
-        after_help = "Example:\n  quorate member add --name d --peer-url http://10.0.0.4:2380"
-    )]
-    Add {
-        #[command(flatten)]
-        common: Common,
-        #[command(flatten)]
-        new: New,
-        /// Add the member as a witness, which votes but stores no key-value data
-        #[arg(long)]
-        witness: bool,
-    },
-    /// Superseded: to remove a member, delete its line from the cluster file. With etcd's flags, use
-    /// `quorate ctl member remove`
-    #[command(hide = true, after_help = "Example:\n  quorate member remove c")]
-    Remove {
-        #[command(flatten)]
-        common: Common,
-        /// Member name or hexadecimal member ID
-        member: String,
-    },
-    /// Superseded: learners are promoted automatically. If you have disabled that, use `quorate ctl member promote`
-    #[command(hide = true, after_help = "Example:\n  quorate member promote d")]
-    Promote {
-        #[command(flatten)]
-        common: Common,
-        /// Member name or hexadecimal member ID
-        member: String,
     },
     /// Replace a failed member and wait until the replacement is a voting member
     #[command(after_help = "\
@@ -123,8 +88,8 @@ struct New {
 }
 
 impl New {
-    fn into_member(self, kind: fn(String, Url) -> NewMember, tls: &TlsFlags) -> NewMember {
-        let mut member = kind(self.name, self.peer_url);
+    fn into_member(self, tls: &TlsFlags) -> NewMember {
+        let mut member = NewMember::new(self.name, self.peer_url);
         member.client_urls = self.client_url.iter().map(Url::to_string).collect();
         member.data_dir = self.data_dir.unwrap_or(member.data_dir);
         // Who shows a certificate to the other members does so because they ask for it.
@@ -133,13 +98,13 @@ impl New {
     }
 }
 
-/// Shows or changes the members.
+/// Lists the members, or replaces one.
 ///
 /// # Errors
 ///
 /// If no endpoint answers, or the change is refused.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
-    if let Action::Add { common, .. } | Action::Replace { common, .. } = &options.action {
+    if let Action::Replace { common, .. } = &options.action {
         // The command would print flags for hand-made certificates, which such a cluster rejects.
         anyhow::ensure!(
             !common.cluster.has_credentials_file(),
@@ -153,35 +118,13 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             let members = cluster.members().await?;
             output::print(&show::members(&members, &cluster.roles(), common.output))
         }
-        Action::Add { common, new, witness } => {
-            let kind = match witness {
-                true => NewMember::witness,
-                false => NewMember::full,
-            };
-            let new = new.into_member(kind, &common.cluster.tls);
-            let cluster = Cluster::at(common.cluster)?;
-            let added = cluster.add(&new, None).await?;
-            output::print(&show::added(&new, &added, &cluster.roles(), common.output))
-        }
-        Action::Remove { common, member } => {
-            let cluster = Cluster::at(common.cluster)?;
-            let member = cluster.find(&member).await?;
-            let members = cluster.remove(member.id).await?;
-            output::print(&show::members(&members, &cluster.roles(), common.output))
-        }
-        Action::Promote { common, member } => {
-            let cluster = Cluster::at(common.cluster)?;
-            let member = cluster.find(&member).await?;
-            let members = cluster.promote(member.id).await?;
-            output::print(&show::members(&members, &cluster.roles(), common.output))
-        }
         Action::Replace {
             common,
             new,
             dead,
             force,
         } => {
-            let new = new.into_member(NewMember::full, &common.cluster.tls);
+            let new = new.into_member(&common.cluster.tls);
             let cluster = Cluster::at(common.cluster)?;
             let dead = match replace::find_begun(&cluster, &new).await? {
                 Some(_) => cluster.find(&dead).await.ok(),

@@ -4,8 +4,8 @@
 use super::cluster::{Cluster, NewMember};
 use super::show;
 use anyhow::{Context, bail, ensure};
-use quorate_ctl::output;
 use quorate_etcd_api::etcdserverpb::Member;
+use quorate_operations::terminal::output;
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 

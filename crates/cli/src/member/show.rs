@@ -4,8 +4,8 @@ use super::Output;
 use super::cluster::{NewMember, Roles};
 use super::replace::Replaced;
 use comfy_table::{Table, presets};
-use quorate_ctl::output::shell_word;
-use quorate_etcd_api::etcdserverpb::{Member, MemberAddResponse};
+use quorate_etcd_api::etcdserverpb::Member;
+use quorate_operations::terminal::output::shell_word;
 use serde_json::{Value, json};
 
 /// The members.
@@ -13,27 +13,6 @@ pub(super) fn members(members: &[Member], roles: &Roles, output: Output) -> Stri
     match output {
         Output::Text => format!("{}\n", table(members, roles).trim_fmt()),
         Output::Json => format!("{}\n", json!({ "members": values(members, roles) })),
-    }
-}
-
-/// A member that was added, and how to start it.
-pub(super) fn added(new: &NewMember, added: &MemberAddResponse, roles: &Roles, output: Output) -> String {
-    let id = added.member.as_ref().map_or(0, |member| member.id);
-    let start = start_command(new, &added.members);
-    match output {
-        Output::Text => format!(
-            "Added member {:?} with ID {id:016x}. It can become a voting member once it has caught up with \
-             the leader. Start it with:\n\n  {start}\n",
-            new.name
-        ),
-        Output::Json => {
-            let members = values(&added.members, roles);
-            let id = format!("{id:016x}");
-            format!(
-                "{}\n",
-                json!({ "member": id, "start": start, "members": members })
-            )
-        }
     }
 }
 
@@ -155,7 +134,7 @@ mod tests {
 
     #[test]
     fn the_start_command_names_everybody_once() {
-        let new = NewMember::full("d".to_string(), "http://d:2380".parse().unwrap());
+        let new = NewMember::new("d".to_string(), "http://d:2380".parse().unwrap());
         let members = [member("a", 1, "a"), member("", 2, "x"), member("", 3, "d")];
         let command = start_command(&new, &members);
         assert!(
@@ -163,13 +142,13 @@ mod tests {
                 && command.contains("--listen-client-urls http://d:2379 "),
             "{command}"
         );
-        let expected = "--initial-cluster a=http://a:2380,member2=http://x:2380,d=http://d:2380";
+        let expected = "--initial-cluster 'a=http://a:2380,member2=http://x:2380,d=http://d:2380'";
         assert!(command.ends_with(expected), "{command}");
     }
 
     #[test]
     fn the_start_command_has_the_certificate_flags_that_the_member_needs() {
-        let mut new = NewMember::full("d".to_string(), "https://d:2380".parse().unwrap());
+        let mut new = NewMember::new("d".to_string(), "https://d:2380".parse().unwrap());
         let needed = "--cert-file FILE --key-file FILE --listen-client-urls https://d:2379 ";
         let command = start_command(&new, &[]);
         assert!(command.contains(needed), "{command}");
@@ -183,7 +162,7 @@ mod tests {
 
     #[test]
     fn the_start_command_can_be_pasted() {
-        let new = NewMember::full("new $one".to_string(), "http://d:2380".parse().unwrap());
+        let new = NewMember::new("new $one".to_string(), "http://d:2380".parse().unwrap());
         let command = start_command(&new, &[]);
         assert!(
             command.contains("--name 'new $one' --data-dir 'new $one.quorate' "),

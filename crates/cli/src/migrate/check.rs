@@ -2,11 +2,10 @@
 
 use super::{Failure, Flags, operation_name, revisions, session};
 use anyhow::ensure;
-use quorate_ctl::output;
 use quorate_migration::requests::Refusal;
 use quorate_migration::throttle::{self, Plan};
 use quorate_migration::{Pairing, Phase, Side};
-use quorate_operations::terminal::Output;
+use quorate_operations::terminal::{Output, output};
 use quorate_replicator::preflight::{self, Finding, Findings, cluster_name};
 use serde_json::{Value, json};
 

@@ -3,10 +3,10 @@
 use super::Failure;
 use super::request::POLL_INTERVAL;
 use anyhow::{bail, ensure};
-use quorate_ctl::output;
 use quorate_migration::directive::{Directive, ForcedRollback, Reports, Route};
 use quorate_migration::replicator::is_overridden;
 use quorate_migration::{Contact, Pairing, Proxy};
+use quorate_operations::terminal::output;
 use quorate_proxy::control;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

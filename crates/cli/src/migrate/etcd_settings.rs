@@ -7,7 +7,7 @@ use crate::args;
 use crate::start::{config_file, etcd_flags};
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
-use quorate_ctl::output;
+use quorate_operations::terminal::output;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,11 +1,12 @@
 //! `quorate migrate finish`.
 
 use super::request::{self, MAX_ATTEMPTS, Swap};
-use super::{Consent, Flags, confirmations, recovered, revisions, session, switch};
+use super::{Consent, Flags, confirmations, recovered, revisions, session, switch, without_proxies};
 use anyhow::{bail, ensure};
 use clap::{Args, ValueEnum};
-use quorate_ctl::output;
+use quorate_ctl::connector;
 use quorate_migration::{Pairing, Phase, Side, requests};
+use quorate_operations::terminal::output;
 use quorate_replicator::preflight::{cluster_name, name_clusters};
 use quorate_replicator::{Audit, Error, Pair};
 
@@ -27,7 +28,13 @@ enum ClusterName {
 }
 
 pub(super) async fn run(flags: &Flags, choice: &Choice, consent: &Consent) -> anyhow::Result<()> {
-    let kept = match recovered::kept_cluster(&flags.cluster).await? {
+    let quorate = connector::cluster(Side::New, &flags.cluster)?;
+    let pairing = quorate.pairing().await.map_err(session::explain)?;
+    if pairing.lacks_takeover() {
+        choice.check(Side::New, Phase::Ended)?;
+        return without_proxies::finish(&quorate, &pairing, choice.discard_writes.is_some(), consent).await;
+    }
+    let kept = match recovered::kept_cluster(&flags.cluster, &quorate, &pairing).await? {
         Some(kept) => {
             choice.check(kept, Phase::Ended)?;
             kept

@@ -4,10 +4,11 @@
 
 use anyhow::{Context, bail, ensure};
 use futures::StreamExt;
-use quorate_ctl::{ClusterFlags, connector, output};
+use quorate_ctl::{ClusterFlags, connector};
 use quorate_migration::directive::{Directive, ForcedRollback, Reports};
 use quorate_migration::forced_rollback::{commit, fence};
 use quorate_migration::{Contact, Side};
+use quorate_operations::terminal::output;
 use quorate_proxy::control::{Key, Tunnel, exchange_all};
 use quorate_proxy::enrollment::leads_to_etcd;
 use quorate_proxy::state::State;

@@ -16,13 +16,14 @@ mod recovered;
 mod request;
 mod session;
 mod switch;
+mod without_proxies;
 
 use anyhow::{anyhow, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use quorate_ctl::{ClusterFlags, output};
+use quorate_ctl::ClusterFlags;
 use quorate_migration::Side;
-use quorate_operations::terminal::Output;
+use quorate_operations::terminal::{Output, output};
 use quorate_replicator::preflight::{Request, name_clusters};
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;

@@ -5,9 +5,10 @@ use super::request::POLL_INTERVAL;
 use super::session;
 use anyhow::bail;
 use futures::future::join_all;
-use quorate_ctl::{ClusterFlags, connector, output};
-use quorate_migration::Side;
+use quorate_ctl::ClusterFlags;
 use quorate_migration::recovery::{Notice, Origin, Standing};
+use quorate_migration::{Pairing, Side};
+use quorate_operations::terminal::output;
 use quorate_replicator::{Address, Cluster, Error};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,14 +23,16 @@ pub(super) async fn exchange(member: &Cluster, notice: &Notice) -> Result<Origin
 ///
 /// # Errors
 /// If no proxy confirms either cluster, or one of them serves no clients.
-pub(super) async fn kept_cluster(flags: &ClusterFlags) -> anyhow::Result<Option<Side>> {
-    let quorate = connector::cluster(Side::New, flags)?;
-    let pairing = quorate.pairing().await.map_err(session::explain)?;
-    if pairing.takeover.is_some() || pairing.is_active() {
+pub(super) async fn kept_cluster(
+    flags: &ClusterFlags,
+    quorate: &Cluster,
+    pairing: &Pairing,
+) -> anyhow::Result<Option<Side>> {
+    if pairing.takeover.is_some() {
         return Ok(None);
     }
-    // A cluster that is still empty, or runs an earlier release, refuses the request.
-    let Ok(origin) = exchange(&quorate, &Notice::default()).await else {
+    // A cluster that is still empty refuses the request.
+    let Ok(origin) = exchange(quorate, &Notice::default()).await else {
         return Ok(None);
     };
     if !origin.is_recovered && origin.notices.is_empty() {
@@ -50,7 +53,7 @@ pub(super) async fn kept_cluster(flags: &ClusterFlags) -> anyhow::Result<Option<
             if !missing.is_empty() {
                 output::print_to_stderr(&format!(
                     "warning: the proxies of members {missing:?} have not contacted the recovered cluster; if clients \
-                     still need them, restart them with this release of Quorate"
+                     still need them, restart them"
                 ));
             }
             return outcome.map(Some);
@@ -87,7 +90,7 @@ fn conclude(notices: &[Notice]) -> anyhow::Result<Side> {
     if registered.is_empty() {
         bail!(
             "this cluster was recovered, and no registered proxy has contacted it. After a cutover, restart the \
-             proxies with this release of Quorate, and check their logs. If they have lost their state too, follow \
+             proxies, and check their logs. If they have lost their state too, follow \
              keep-quorate in `quorate docs migration manual-setup`. If there was no cutover, etcd serves the clients; \
              see `quorate docs migration canceling-a-live-migration`"
         )

@@ -2,9 +2,10 @@
 
 use anyhow::{anyhow, bail};
 use futures::future::join_all;
-use quorate_ctl::{ClusterFlags, connector, output};
+use quorate_ctl::{ClusterFlags, connector};
 use quorate_migration::requests::Refusal;
 use quorate_migration::{Pairing, Phase, Side};
+use quorate_operations::terminal::output;
 use quorate_proxy::control::Key;
 use quorate_replicator::preflight::leads_to_proxy;
 use quorate_replicator::{Cluster, Error, Pair};
@@ -14,11 +15,11 @@ pub(super) async fn connect(flags: &ClusterFlags) -> anyhow::Result<(Pair, Pairi
     let first = connector::cluster(Side::New, flags)?;
     let pairing = first.pairing().await.map_err(explain)?;
     let takeover = match (&pairing.takeover, pairing.phase()) {
-        (None, Phase::Unpaired) => bail!(
+        (None, _) if pairing.lacks_takeover() => bail!(Refusal::NoTakeover),
+        (None, _) => bail!(
             "this Quorate cluster is not replicating from etcd; start a new cluster with --replicate-from, or run \
              `quorate status` if you already have. After a recovery, `quorate migrate finish` prints the remaining steps"
         ),
-        (None, _) => bail!(Refusal::NoTakeover),
         (Some(_), Phase::Unpaired) => bail!(Refusal::NotStarted),
         (Some(takeover), _) => takeover,
     };

@@ -2,10 +2,11 @@
 
 use super::{Consent, Failure, check, confirmations, finish, operation_name, request, revisions, session};
 use anyhow::ensure;
-use quorate_ctl::{ClusterFlags, output};
+use quorate_ctl::ClusterFlags;
 use quorate_migration::directive::Reports;
 use quorate_migration::requests::{self, Refusal};
 use quorate_migration::{Pairing, Phase, Side};
+use quorate_operations::terminal::output;
 use quorate_replicator::Pair;
 use quorate_replicator::preflight::{self, Request};
 

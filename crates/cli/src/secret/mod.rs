@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use decision::{Blocker, Decision, Step, decide, users_to_renew};
 use quorate_ctl::credentials::unix_now;
-use quorate_ctl::output::{self, shell_word};
+use quorate_operations::terminal::output::{self, shell_word};
 use quorate_tls::SecretStage;
 use std::collections::BTreeSet;
 

@@ -4,7 +4,7 @@ use super::Output;
 use super::shape::RunFlags;
 use anyhow::{anyhow, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_ctl::output;
+use quorate_operations::terminal::output;
 use quorate_sim::{Failure, Fault, Marks, Report, Time, soak_with};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;

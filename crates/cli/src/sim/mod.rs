@@ -4,14 +4,13 @@
 //! prints the line that replays it.
 
 mod many;
-mod mutants;
 mod shape;
 mod url;
 
 use crate::args::positive;
 use anyhow::bail;
 use clap::{Args, Subcommand, ValueEnum};
-use quorate_ctl::output;
+use quorate_operations::terminal::output;
 use quorate_sim::{Failure, Options as Simulation};
 use shape::RunFlags;
 use std::io::{self, Write};
@@ -65,10 +64,6 @@ enum Action {
         #[command(flatten)]
         shape: RunFlags,
     },
-    /// Print the command for mutation testing, which checks that the simulator detects injected bugs (requires a
-    /// source checkout)
-    #[command(after_help = "Example:\n  quorate sim mutants --only M17 --seeds 200")]
-    Mutants(mutants::Options),
 }
 
 /// The format of the result.
@@ -98,7 +93,6 @@ pub(crate) fn run(options: Options) -> anyhow::Result<()> {
             Replayed::Url(script) => url::replay(&script, trace, &shape),
         },
         Action::Shrink { seed, runs, shape } => shrink_one(seed, runs, &shape),
-        Action::Mutants(options) => mutants::run(&options),
     }
 }
 

@@ -1,8 +1,8 @@
 //! `quorate sim replay URL`: a run of the laboratory, natively and with the same trace.
 
 use anyhow::{bail, ensure};
-use quorate_ctl::output;
 use quorate_lab::{Bugs, Run, Script, Tracing};
+use quorate_operations::terminal::output;
 use std::str::FromStr;
 
 use super::shape::RunFlags;

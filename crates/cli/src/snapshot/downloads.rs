@@ -23,9 +23,6 @@ use tonic::Streaming;
 #[derive(Clone)]
 pub(crate) struct Downloads {
     directory: PathBuf,
-    /// The free space that a download must leave.
-    reserved_bytes: u64,
-    remedy: &'static str,
     received_bytes: Arc<AtomicU64>,
 }
 
@@ -43,18 +40,6 @@ impl Downloads {
     pub(crate) fn in_directory(directory: PathBuf) -> Downloads {
         Downloads {
             directory,
-            reserved_bytes: MEMBER_RESERVE_BYTES,
-            remedy: "free up space on that volume, or defragment etcd",
-            received_bytes: Arc::default(),
-        }
-    }
-
-    /// Uses the directory for temporary files.
-    pub(crate) fn temporary() -> Downloads {
-        Downloads {
-            directory: std::env::temp_dir(),
-            reserved_bytes: 0,
-            remedy: "set TMPDIR to a directory with enough free space",
             received_bytes: Arc::default(),
         }
     }
@@ -94,7 +79,7 @@ impl Downloads {
         let file = tempfile::tempfile_in(&self.directory)?;
         let volume = rustix::fs::fstatvfs(&file)?;
         let free = volume.f_bavail.saturating_mul(volume.f_frsize);
-        let needed = bytes.saturating_add(self.reserved_bytes);
+        let needed = bytes.saturating_add(MEMBER_RESERVE_BYTES);
         // Some file systems report no size at all.
         if volume.f_blocks > 0 && free < needed {
             // The free space is not quoted, because a message that keeps changing would be logged each time.
@@ -119,9 +104,8 @@ impl Downloads {
 
     fn cannot_store(&self, error: &io::Error) -> io::Error {
         io::Error::other(format!(
-            "cannot store it in {}: {error}; {}",
+            "cannot store it in {}: {error}; free up space on that volume, or defragment etcd",
             self.directory.display(),
-            self.remedy
         ))
     }
 }

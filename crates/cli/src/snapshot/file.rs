@@ -1,10 +1,9 @@
 //! A snapshot file in etcd's format that is being written. [`Destination`] decides what it may replace.
 
 use anyhow::{Context, anyhow};
-use quorate::BackupError;
-use quorate::backup::{Destination, Freshness};
+use quorate::backup::{BackupError, Destination, Freshness};
 use quorate::recovery::{Data, LogSummary};
-use quorate_ctl::interrupt::RemovalOnSignal;
+use quorate_operations::terminal::interrupt::RemovalOnSignal;
 use quorate_server::{Backup, BackupStatus, HashCheck};
 use std::fs::File;
 use std::io::{self, BufWriter, Write};

@@ -22,8 +22,8 @@ pub(crate) use show::verified;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use quorate_ctl::{StatusOutput, output};
-use quorate_operations::terminal::Output;
+use quorate_ctl::StatusOutput;
+use quorate_operations::terminal::{Output, output};
 use quorate_server::{Backup, HashCheck};
 use std::path::PathBuf;
 
@@ -68,27 +68,6 @@ Examples:
     },
     /// Restore a Quorate or etcd snapshot file to a member data directory for a new cluster
     Restore(Box<restore::Options>),
-    /// Superseded: to roll back, install the older release (see `quorate docs upgrading`)
-    ///
-    /// This command converts a stopped member's data directory for a rollback to Quorate 0.1.0.
-    #[command(
-        hide = true,
-        after_help = "\
-Examples:
-  quorate snapshot downgrade --data-dir /var/lib/quorate
-
-Quorate 0.1.0 cannot read the segment files in which later releases store
-values. It also needs enough memory to hold all values and their history.
-
-You do not need this command to roll back to 0.1.1. Release 0.1.1 also reports
-its version as 0.1.0; to distinguish the two releases, check for the
-`quorate lab` command, which 0.1.0 does not have."
-    )]
-    Downgrade {
-        /// Data directory of the stopped member
-        #[arg(long, value_name = "DIR")]
-        data_dir: PathBuf,
-    },
 }
 
 /// Takes, sums up or restores a backup.
@@ -106,17 +85,6 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         } => print_status(file, output).await,
         Action::Status { offline, output, .. } => offline::print_status(offline, output).await,
         Action::Restore(options) => restore(*options).await,
-        Action::Downgrade { data_dir } => {
-            let done = if quorate_server::downgrade(&data_dir)? {
-                "has been converted"
-            } else {
-                "needs no conversion"
-            };
-            output::print(&format!(
-                "Data directory {} {done} and can be used with Quorate 0.1.0.\n",
-                data_dir.display()
-            ))
-        }
     }
 }
 

@@ -6,8 +6,8 @@ use crate::start;
 use anyhow::Context;
 use clap::Args;
 use quorate_ctl::list::{List, list};
-use quorate_ctl::output::{self, shell_word};
 use quorate_operations::terminal::interruptible;
+use quorate_operations::terminal::output::{self, shell_word};
 use quorate_server::{AccessRule, Bump, HashCheck, InitialCluster, Restore, Restored, ServerConfig, Url};
 use serde_json::json;
 use std::path::PathBuf;
@@ -42,9 +42,6 @@ pub(crate) struct Options {
     member: NewMember,
     #[command(flatten)]
     later_changes: later_changes::Flags,
-    /// Make the new cluster read-only for a migration without proxies. For a new migration, use `quorate migrate`
-    #[arg(long, conflicts_with_all = ["bump_revision", "mark_compacted"], hide = true)]
-    follow: bool,
     /// Accept a snapshot whose integrity hash is missing or incorrect, such as the member/snap/db file of an etcd
     /// member that was shut down cleanly
     #[arg(long)]
@@ -112,7 +109,6 @@ pub(crate) struct NewMember {
 /// If the flags make no sense, the backup cannot be used, or the directory holds data or cannot be made.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let output = options.output;
-    let follows = options.follow;
     let bump = options.member.bump();
     let search = options.later_changes.search();
     if options.wal_dir.is_some() {
@@ -124,34 +120,21 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let mut checked = checking
         .await
         .context("snapshot verification terminated unexpectedly")??;
-    if follows {
-        checked.close();
-    }
     if let Some(warning) = checked.warning() {
         output::print_error(warning);
     }
     let restored = interruptible(move |stop| {
-        // A migration target takes its revisions and its users from the cluster that it follows.
-        if !follows {
-            let later = search.run(&checked, stop)?;
-            if let Some(access) = later.access {
-                checked.set_access(AccessRule::new(move |_restored| access.clone()));
-            }
-            if bump == Bump::BeyondClients {
-                checked.bump_beyond_clients(later.highest_revision);
-            }
+        let later = search.run(&checked, stop)?;
+        if let Some(access) = later.access {
+            checked.set_access(AccessRule::new(move |_restored| access.clone()));
+        }
+        if bump == Bump::BeyondClients {
+            checked.bump_beyond_clients(later.highest_revision);
         }
         Ok(checked.write(stop)?)
     })
     .await?;
-    output::print(&shown(&restored, &member, output))?;
-    if follows {
-        output::print_error(
-            "the restored cluster is a read-only migration target; start it on an unused client port, then \
-             start replication with `quorate ctl follow run`",
-        );
-    }
-    Ok(())
+    output::print(&shown(&restored, &member, output))
 }
 
 impl Options {

@@ -1,7 +1,8 @@
 //! Summaries of backups, in several formats.
 
-use quorate_ctl::output::size;
-use quorate_ctl::{StatusOutput, Table};
+use quorate_ctl::StatusOutput;
+use quorate_operations::terminal::Table;
+use quorate_operations::terminal::output::size;
 use quorate_server::BackupStatus;
 use serde_json::json;
 

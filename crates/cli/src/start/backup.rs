@@ -73,7 +73,7 @@ fn retention(text: &str) -> Result<Duration, &'static str> {
     {
         return Err("could mean minutes or months; write days or seconds, such as 180d or 360s");
     }
-    let time = quorate_ctl::moment::with_days(text).filter(|time| time.as_secs() >= 2);
+    let time = quorate_operations::terminal::moment::with_days(text).filter(|time| time.as_secs() >= 2);
     time.ok_or("must be a duration of at least 2s with the unit d, h, m or s, such as 7d or 36h")
 }
 

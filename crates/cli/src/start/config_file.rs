@@ -52,7 +52,7 @@ pub(crate) fn read(file: &Path, flags: &[Arg]) -> Result<Vec<Setting>, String> {
             &"this file contains a cluster secret; pass it to --cluster-file instead of --config-file",
         ));
     }
-    let pairs = match config_value::read(bytes).map_err(|problem| named(&problem))? {
+    let pairs = match config_value::read(&bytes).map_err(|problem| named(&problem))? {
         Value::Nothing => Vec::new(),
         Value::Block(pairs) => pairs,
         Value::Text(_) | Value::Plain { .. } | Value::List(_) => {

@@ -54,8 +54,9 @@ impl Pair {
 /// # Errors
 ///
 /// One line that says why it is not text or not YAML.
-pub(super) fn read(bytes: Vec<u8>) -> Result<Value, String> {
-    let text = decode(bytes)?;
+pub(super) fn read(bytes: &[u8]) -> Result<Value, String> {
+    let text = quorate_tls::decode_text(bytes);
+    check_encoding(&text)?;
     let documents: Vec<Spanned<Parsed>> =
         serde_saphyr::from_multiple_with_options(&text, options()).map_err(|error| problem(&error, &text))?;
     let mut documents = documents.into_iter();
@@ -126,30 +127,18 @@ fn is_indented_by_tab(line: &str) -> bool {
     line.trim_start_matches(' ').starts_with('\t')
 }
 
-fn decode(bytes: Vec<u8>) -> Result<String, String> {
-    let unit: fn([u8; 2]) -> u16 = match bytes.as_slice() {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => {
-            let text = String::from_utf8(bytes).map_err(|error| {
-                let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-                let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
-                format!("line {line}: invalid UTF-8; save the file as UTF-8")
-            })?;
-            return if text.contains('\0') {
-                Err("the file contains NUL bytes and may be UTF-16; save it as UTF-8".to_owned())
-            } else {
-                Ok(text)
-            };
-        }
+/// Rejects text that did not survive decoding, because it could be part of a path or a name. Comments are exempt.
+fn check_encoding(text: &str) -> Result<(), String> {
+    let is_garbled = |line: &str| {
+        let content = line.split(" #").next().unwrap_or(line);
+        !content.trim_start().starts_with('#') && content.contains(['\0', char::REPLACEMENT_CHARACTER])
     };
-    let (pairs, rest) = bytes[2..].as_chunks::<2>();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();
-    match text {
-        Ok(text) if rest.is_empty() => Ok(text),
-        _ => {
-            Err("the file has a UTF-16 byte order mark but is not valid UTF-16; save it as UTF-8".to_owned())
-        }
+    match text.lines().position(is_garbled) {
+        Some(before) => Err(format!(
+            "line {}: invalid UTF-8; save the file as UTF-8",
+            before + 1
+        )),
+        None => Ok(()),
     }
 }
 
@@ -288,7 +277,7 @@ mod tests {
                 meant: meant.to_owned(),
             };
             let file = format!("# \u{e9}\na: &x {written} # why\nb: [*x, {written}]\nc: '{written}'\n");
-            let Value::Block(pairs) = read(file.into_bytes()).unwrap() else {
+            let Value::Block(pairs) = read(file.as_bytes()).unwrap() else {
                 panic!("{written}");
             };
             assert_eq!(pairs[0].value, expected());
@@ -307,13 +296,13 @@ mod tests {
                 line: 1,
                 value,
             }];
-            assert_eq!(read(file.into_bytes()), Ok(Value::Block(expected)), "{written}");
+            assert_eq!(read(file.as_bytes()), Ok(Value::Block(expected)), "{written}");
         }
     }
 
     #[test]
     fn what_is_no_yaml_is_told_in_a_line() {
-        let said = |text: &str| read(text.as_bytes().to_vec()).unwrap_err();
+        let said = |text: &str| read(text.as_bytes()).unwrap_err();
         let twice = "line 2: duplicate key \"a\" conflicts with the value on line 1; remove one of them";
         assert_eq!(said("a: 1\na: 2\n"), twice);
         assert!(said("a:\u{a0}1\nb: 2\n").contains("line 1 contains a non-breaking space"));
@@ -328,16 +317,17 @@ mod tests {
     }
 
     #[test]
-    fn a_file_may_be_in_utf_16_if_it_says_so() {
+    fn byte_order_marks_and_legacy_comments_are_accepted() {
         let text = "a: \u{e9}\r\n";
-        let expected = read(text.as_bytes().to_vec());
+        let expected = read(text.as_bytes());
         assert!(expected.is_ok());
         let with_mark = || "\u{feff}".encode_utf16().chain(text.encode_utf16());
         let little: Vec<u8> = with_mark().flat_map(u16::to_le_bytes).collect();
         let big: Vec<u8> = with_mark().flat_map(u16::to_be_bytes).collect();
         let utf_8 = format!("\u{feff}{text}").into_bytes();
-        for bytes in [&little, &big, &utf_8] {
-            assert_eq!(read(bytes.clone()), expected, "{bytes:?}");
+        let legacy_comments = b"a: \xc3\xa9 # cl\xe9\r\n# \xe9\r\n".to_vec();
+        for bytes in [&little, &big, &utf_8, &legacy_comments] {
+            assert_eq!(read(bytes), expected, "{bytes:?}");
         }
         for bytes in [
             &little[2..],
@@ -345,7 +335,7 @@ mod tests {
             &little[..little.len() - 1],
             b"a: b\nc: \xe9\n",
         ] {
-            let error = read(bytes.to_vec()).unwrap_err();
+            let error = read(bytes).unwrap_err();
             assert!(error.contains("UTF-8"), "{error}");
         }
     }

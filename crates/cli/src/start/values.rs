@@ -57,12 +57,12 @@ pub(super) fn streams(text: &str) -> Result<u32, String> {
 
 /// Parses a duration as Go writes it: `1h30m`, `1.5s`, `300ms`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    quorate_ctl::duration::parse(text).map_err(|_| NO_DURATION.to_owned())
+    quorate_operations::terminal::duration::parse(text).map_err(|_| NO_DURATION.to_owned())
 }
 
 /// Parses a duration for which, as in etcd, a negative one means the same as 0.
 pub(super) fn duration_or_off(text: &str) -> Result<Duration, String> {
-    quorate_ctl::duration::parse_or_off(text).map_err(|_| NO_DURATION.to_owned())
+    quorate_operations::terminal::duration::parse_or_off(text).map_err(|_| NO_DURATION.to_owned())
 }
 
 const NO_DURATION: &str = "must be a duration such as 300ms, 10s or 1h30m";
@@ -88,8 +88,8 @@ pub(super) fn auto_compaction(mode: &str, retention: &str) -> anyhow::Result<Opt
         return Ok(Some(AutoCompaction::Revisions(kept)));
     }
     let kept = match number {
-        Some(hours) => quorate_ctl::duration::parse(&format!("{hours}h")).ok(),
-        None => quorate_ctl::moment::with_days(retention),
+        Some(hours) => quorate_operations::terminal::duration::parse(&format!("{hours}h")).ok(),
+        None => quorate_operations::terminal::moment::with_days(retention),
     };
     let kept = kept.with_context(|| {
         format!(

@@ -80,9 +80,11 @@ async fn certificates_come_from_the_variables_of_etcdctl() -> anyhow::Result<()>
         );
     }
     let new = Ipv4Addr::from_bits(loopback_network());
-    let urls = format!("--peer-url http://{new}:2380 --client-url https://{new}:2379");
-    let added = node.run_with_certificate(&format!("member add --name b {urls}"))?;
-    ensure!(added.contains(" --trusted-ca-file FILE "), "{added}");
+    let replace = format!("member replace --dead b --name b --peer-url http://{new}:2380");
+    assert_refused(
+        node.run_with_certificate(&replace),
+        &["not found; current members"],
+    );
     Ok(())
 }
 

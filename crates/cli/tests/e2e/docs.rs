@@ -61,69 +61,13 @@ fn names_and_links_select_the_same_text() {
         "disaster-recovery.md#quorum-loss",
         "3-run/disaster-recovery.md#quorum-loss",
         "../3-run/disaster-recovery.md#quorum-loss",
-        "docs/3-run/recovery.md#a-lost-majority).",
+        "docs/3-run/disaster-recovery.md#quorum-loss).",
     ] {
         assert_eq!(docs(&[link]), section, "{link}");
     }
     assert_eq!(docs(&["../4-library/README.md"]), docs(&["library"]));
     assert_eq!(docs(&["testing.md"]), docs(&["library-testing"]));
     assert_eq!(docs(&["../../CHANGELOG.md"]), docs(&["changelog"]));
-}
-
-#[test]
-fn references_printed_by_earlier_releases_resolve() {
-    for reference in [
-        "docs/backups.md",
-        "docs/configuration.md",
-        "docs/kubernetes.md",
-        "docs/migrating.md",
-        "docs/operating.md",
-        "docs/3-run/backups.md",
-        "docs/3-run/helm.md",
-        "docs/3-run/migrating.md",
-        "docs/3-run/migrating.md#when-something-fails",
-        "docs/3-run/recovery.md#a-lost-majority",
-        "docs/3-run/recovery.md#a-lost-value",
-        "docs/3-run/recovery.md#no-space-is-left",
-        "docs/3-run/recovery.md#one-member-is-lost",
-        "docs/3-run/recovery.md#restoring-a-backup",
-        "docs/3-run/recovery.md#two-histories",
-        "docs/6-reference/configuration.md",
-    ] {
-        assert!(docs(&[reference]).starts_with('#'), "{reference}");
-    }
-}
-
-#[test]
-fn pages_of_the_previous_release_lead_to_their_subject() {
-    for (reference, subject) in [
-        ("when-to-use", "openraft"),
-        ("membership", "# Automatic membership changes"),
-        ("membership#witnesses", "# Witnesses"),
-        ("overload-protection", "# Overload protection"),
-        ("custom-deployment", "--initial-cluster"),
-        ("../3-run/custom-deployment.md", "--initial-cluster"),
-        ("storage", "data directory"),
-        ("tls", "--peer-cert-allowed-cn"),
-        ("clients", "Patroni"),
-        (
-            "ctl-follow#if-a-lost-cluster-returns",
-            "# If a lost cluster returns",
-        ),
-        ("backups#repairing-a-backup", "# Repairing a backup"),
-        (
-            "backups#restoring-a-cluster-manually",
-            "# Restoring a cluster manually",
-        ),
-    ] {
-        assert_says(docs(&[reference]), &[subject]);
-    }
-}
-
-#[test]
-fn page_of_a_superseded_command_is_neither_listed_nor_found() {
-    assert!(!docs(&[]).contains("ctl-follow"));
-    assert!(!docs(&["--search", "ctl follow"]).contains("ctl-follow"));
 }
 
 #[test]

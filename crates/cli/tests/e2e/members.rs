@@ -5,7 +5,7 @@ use crate::harness::verify::{agreement, check_record};
 use crate::harness::workload::Workload;
 use crate::harness::{eventually, run};
 use crate::support::{
-    Site, TIMING, assert_refused, assert_says, binary, endpoints, on_cluster, quorate, until,
+    Site, TIMING, assert_refused, assert_says, binary, ctl, endpoints, on_cluster, quorate, until,
 };
 use crate::way_back::between;
 use anyhow::{Context, ensure};
@@ -37,6 +37,22 @@ async fn json(cluster: &Cluster, nodes: &[usize], words: &str) -> anyhow::Result
         })
     });
     Ok(serde_json::from_str(&printed.await??)?)
+}
+
+/// Removes a member with `ctl member remove`, and returns its ID.
+async fn remove(cluster: &Cluster, nodes: &[usize], name: &str) -> anyhow::Result<String> {
+    let listed = json(cluster, nodes, "list").await?;
+    let mut members = listed["members"].as_array().into_iter().flatten();
+    let found = members
+        .find(|member| member["name"] == name)
+        .context("no such member")?;
+    let id = found["id"].as_str().context("no ID")?;
+    let node = nodes[nodes.len() - 1];
+    eventually("the removal", || {
+        ready(ctl(cluster, node, &["member", "remove", id]))
+    })
+    .await?;
+    Ok(id.to_owned())
 }
 
 fn names(listed: &Value) -> Vec<&str> {
@@ -106,16 +122,18 @@ fn a_dead_node_is_replaced_under_load_with_one_command() {
 }
 
 #[test]
-fn a_new_member_that_was_never_started_is_named_and_removed_by_its_name() {
+fn a_new_member_that_was_never_started_is_named_with_the_command_that_removes_it() {
     on_cluster(3, TIMING, async |cluster| {
         let new = cluster.add_node()?;
         let url = cluster.peer_url(new);
-        json(cluster, &[0], &format!("add --name n4 --peer-url {url}")).await?;
-        let refused = json(cluster, &[0, 1, 2], "remove n3").await;
-        let refused = refused.err().context("n3 left")?.to_string();
-        let id = between(&refused, "\"n4\" (", ", not started)")?;
-        assert_says(&refused, &[&format!("`quorate ctl member remove {id}`")]);
-        let listed = json(cluster, &[0], "remove n4").await?;
+        let add = ["member", "add", "n4", "--peer-urls", &url];
+        eventually("the addition", || ready(ctl(cluster, 0, &add))).await?;
+        let replace = format!("replace --dead n3 --name n3 --peer-url {}", cluster.peer_url(2));
+        let refused = json(cluster, &[0, 1, 2], &format!("{replace} --force")).await;
+        let refused = refused.err().context("n3 was replaced")?.to_string();
+        let id = between(&refused, "`quorate ctl member remove ", "`")?;
+        ctl(cluster, 0, &["member", "remove", id])?;
+        let listed = json(cluster, &[0], "list").await?;
         ensure!(names(&listed) == ["n1", "n2", "n3"], "{listed}");
         Ok(())
     });
@@ -126,16 +144,16 @@ fn a_removed_node_ends_and_says_why() {
     on_cluster(3, TIMING, async |cluster| {
         let leader = cluster.leader().await?;
         cluster.client(leader).put_until_answered("a", "1").await?;
-        let remove = format!("remove {}", cluster.name(leader));
         let others = cluster.others(leader);
-        let listed = json(cluster, &others, &remove).await?;
+        let id = remove(cluster, &others, cluster.name(leader)).await?;
+        let listed = json(cluster, &others, "list").await?;
         ensure!(listed["members"].as_array().map(Vec::len) == Some(2), "{listed}");
         last_words_of_removed(cluster, leader).await?;
         cluster.leader_among(&others).await?;
         cluster.client(others[0]).put_until_answered("a", "2").await?;
         assert_refused(
-            json(cluster, &others, &remove).await,
-            &["not found; current members"],
+            ctl(cluster, others[0], &["member", "remove", &id]),
+            &["member not found"],
         );
         Ok(())
     });
@@ -151,7 +169,7 @@ fn a_node_that_was_removed_while_it_was_down_ends_and_says_why() {
         cluster.leader_among(&others).await?;
         // The first endpoint is dead: another answers.
         let all: Vec<usize> = [leader].into_iter().chain(others.clone()).collect();
-        json(cluster, &all, &format!("remove {}", cluster.name(leader))).await?;
+        remove(cluster, &all, cluster.name(leader)).await?;
         cluster.restart(leader)?;
         assert_says(
             last_words_of_removed(cluster, leader).await?,

@@ -65,7 +65,7 @@ impl Secrets {
             ("cut", key[..key.len() - 30].into()),
             ("without-dashes", key.replace("-----", "----").into()),
             ("no-base64", key.replace("\nM", "\n?M").into()),
-            ("utf-16", [0xff, 0xfe].into_iter().chain(utf16).collect()),
+            ("utf-16-without-mark", utf16.collect()),
             ("body", body.clone().into()),
             ("encrypted", key.replace("PRIVATE", "ENCRYPTED PRIVATE").into()),
             (

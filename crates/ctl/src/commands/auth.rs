@@ -1,16 +1,14 @@
 //! `auth`, and `user`: who may log in.
 
 use super::role::{self, Role};
-use crate::args;
 use crate::connection::{Client, Idempotency, auth};
-use crate::connector;
 use crate::failure::Failure;
 use crate::flags::Global;
-use crate::output;
 use crate::print::json::{self, Object};
 use crate::print::text::Text;
 use crate::print::{Done, Printer, Report};
 use crate::terminal::new_password;
+use crate::{args, connector};
 use clap::{Args, Subcommand};
 use prost::Message;
 use quorate_etcd_api::EtcdError;
@@ -22,6 +20,7 @@ use quorate_etcd_api::etcdserverpb::{
     AuthUserRevokeRoleRequest,
 };
 use quorate_kv::follow::Side;
+use quorate_operations::terminal::output;
 use std::ffi::OsString;
 use tonic::Status;
 

@@ -1,6 +1,5 @@
 //! `endpoint`: the health, the status and the hash of each endpoint.
 
-use crate::Table;
 use crate::args::{self, Keys};
 use crate::connection::{self, Client, Idempotency, Service, maintenance};
 use crate::failure::{Failure, code, is_unavailable};
@@ -8,7 +7,6 @@ use crate::flags::Global;
 use crate::print::json::{self, Object};
 use crate::print::text::Text;
 use crate::print::{Printer, Report};
-use crate::{duration, output};
 use clap::{Args, Subcommand};
 use futures::future::join_all;
 use quorate_etcd_api::etcdserverpb::{
@@ -16,6 +14,7 @@ use quorate_etcd_api::etcdserverpb::{
     MemberListResponse, StatusResponse,
 };
 use quorate_etcd_api::{EtcdError, own_member_urls};
+use quorate_operations::terminal::{Table, duration, output};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::time::{Duration, Instant};

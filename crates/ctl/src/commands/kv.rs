@@ -3,7 +3,6 @@
 use crate::args::{self, Keys};
 use crate::connection::{Client, Idempotency, Service, kv};
 use crate::failure::{Failure, code};
-use crate::output;
 use crate::print::json::{self, Object};
 use crate::print::text::Text;
 use crate::print::{Format, Printer, Report};
@@ -16,6 +15,7 @@ use quorate_etcd_api::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse,
 };
+use quorate_operations::terminal::output;
 use std::ffi::OsString;
 use std::io::{self, Read};
 use tonic::{Response, Status};

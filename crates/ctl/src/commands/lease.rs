@@ -3,7 +3,6 @@
 use crate::args;
 use crate::connection::{Client, Idempotency, lease};
 use crate::failure::{Failure, code};
-use crate::output;
 use crate::print::json::{self, Object};
 use crate::print::text::Text;
 use crate::print::{Done, Printer, Report};
@@ -14,6 +13,7 @@ use quorate_etcd_api::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use quorate_operations::terminal::output;
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};

@@ -4,7 +4,6 @@ use super::endpoint::{WithoutQuorum, alarm_name, named};
 use crate::args;
 use crate::connection::{Client, Idempotency, maintenance};
 use crate::failure::{Failure, code};
-use crate::output;
 use crate::print::json::Object;
 use crate::print::text::Text;
 use crate::print::{Done, Printer, Report};
@@ -15,6 +14,7 @@ use quorate_etcd_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_etcd_api::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, DefragmentRequest, DowngradeRequest, MoveLeaderRequest,
 };
+use quorate_operations::terminal::output;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 

@@ -5,10 +5,11 @@ use super::{kv, txn, watch};
 use crate::args::{self, Keys};
 use crate::print::text::{quote, unquote};
 use crate::testing::{mangled, text_like};
-use crate::{duration, words};
+use crate::words;
 use clap::{Args, FromArgMatches};
 use proptest::collection::vec;
 use proptest::prelude::*;
+use quorate_operations::terminal::duration;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 

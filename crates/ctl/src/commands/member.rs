@@ -1,13 +1,11 @@
 //! `member`: lists and changes the members.
 
-use crate::Table;
-use crate::args;
 use crate::connection::{Client, Idempotency, cluster};
 use crate::failure::Failure;
 use crate::print::json::{self, Object};
 use crate::print::text::Text;
 use crate::print::{Done, Printer, Report};
-use crate::{list, output};
+use crate::{args, list};
 use clap::{Args, Subcommand};
 use prost::Message;
 use quorate_etcd_api::etcdserverpb::{
@@ -15,6 +13,7 @@ use quorate_etcd_api::etcdserverpb::{
     MemberRemoveRequest, MemberUpdateRequest, ResponseHeader,
 };
 use quorate_etcd_api::own_member_urls;
+use quorate_operations::terminal::{Table, output};
 use std::ffi::OsString;
 
 /// The commands of `member`.

@@ -5,8 +5,6 @@ mod check;
 mod datascale;
 mod elect;
 mod endpoint;
-mod follow;
-mod follow_snapshots;
 mod kv;
 mod lease;
 mod lock;
@@ -31,8 +29,9 @@ pub use undo::{BackupQuery, Target as UndoTarget};
 use crate::connection::Client;
 use crate::failure::Failure;
 use crate::flags::Global;
-use crate::{Program, args, completion, help, output};
+use crate::{Program, args, completion, help};
 use clap::{Args, Subcommand};
+use quorate_operations::terminal::output;
 use std::ffi::OsString;
 
 /// The arguments of `quorate ctl`.
@@ -147,13 +146,6 @@ enum Command<P: Program> {
     /// Continuously mirror keys to a destination cluster
     #[command(after_help = "Example:\n  quorate ctl make-mirror 10.1.0.1:2379 --prefix config/")]
     MakeMirror(mirror::MakeMirror),
-    /// Continue a migration that was started with this command; for a new migration, use `quorate migrate`
-    #[command(
-        subcommand,
-        hide = true,
-        after_help = "Example:\n  quorate ctl follow run --old 10.0.0.1:2379 --endpoints 10.0.0.1:2479"
-    )]
-    Follow(follow::Follow),
     /// List the global options, which every command accepts
     #[command(after_help = "Example:\n  quorate ctl options")]
     Options(args::Ignored),
@@ -204,7 +196,6 @@ impl<P: Program> Options<P> {
             Command::Check(check) => check.run(flags, &client()?).await,
             Command::Snapshot(snapshot) => snapshot.run(flags, printer).await,
             Command::MakeMirror(mirror) => mirror.run(flags, &client()?).await,
-            Command::Follow(follow) => Box::pin(follow.run::<P>(flags, printer)).await,
             Command::Options(_) => Ok(output::print(&help::options(P::definition()))?),
             Command::Help { words } => Ok(output::print(&help::of(P::definition(), &words)?)?),
             Command::Completion(options) => Ok(completion::run(&options, P::definition())?),

@@ -13,15 +13,13 @@
 //! ```
 
 use super::kv::{Del, Get, Put, Range};
-use crate::args;
 use crate::connection::{Client, Idempotency, kv};
 use crate::definition::with_go_booleans_everywhere;
 use crate::failure::{Failure, code};
-use crate::output;
 use crate::print::json::Object;
 use crate::print::text::{Text, quote, unquote};
 use crate::print::{Printer, Report};
-use crate::words;
+use crate::{args, words};
 use anyhow::Context;
 use bytes::Bytes;
 use clap::{Args, FromArgMatches, Subcommand};
@@ -30,6 +28,7 @@ use quorate_etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, Targ
 use quorate_etcd_api::etcdserverpb::request_op::Request;
 use quorate_etcd_api::etcdserverpb::response_op::Response;
 use quorate_etcd_api::etcdserverpb::{Compare, RequestOp, ResponseOp, TxnRequest, TxnResponse};
+use quorate_operations::terminal::output;
 use std::ffi::OsString;
 use std::io::{self, BufRead};
 

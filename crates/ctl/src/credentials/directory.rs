@@ -119,7 +119,7 @@ fn existing_text(file: &Path) -> anyhow::Result<Option<String>> {
         file.display()
     );
     let bytes = read_bounded(file).with_context(unreadable)?;
-    Ok(Some(decode_text(&bytes).unwrap_or_default().replace('\r', "")))
+    Ok(Some(decode_text(&bytes).replace('\r', "")))
 }
 
 const AUTHORITY: &str = "ca.pem";

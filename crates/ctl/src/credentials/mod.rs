@@ -11,9 +11,9 @@ mod tests;
 
 pub(crate) use source::Source;
 
-use crate::cluster_file::{ClusterFile, SettingError, syntax};
 use crate::list;
 use anyhow::{Context, bail, ensure};
+use quorate_operations::cluster_file::{ClusterFile, SettingError, syntax};
 use quorate_tls::{ClusterSecret, PeerCertificate, PemCredentials};
 use std::fs::File;
 use std::io::Read;
@@ -66,7 +66,7 @@ impl Credentials {
     /// # Errors
     /// If the file is incomplete, or has another format.
     pub fn parse(bytes: &[u8]) -> anyhow::Result<Self> {
-        let text = syntax::decode(bytes).context(NOT_CREDENTIALS)?;
+        let text = quorate_tls::decode_text(bytes);
         let lines = Vec::from_iter(text.lines().map(syntax::without_comment));
         let settings = lines.iter().take_while(|line| !line.starts_with("-----")).count();
         let endpoints = parse_settings(&lines[..settings])?;

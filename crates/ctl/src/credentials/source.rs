@@ -2,8 +2,8 @@
 
 use super::renewal::Renewal;
 use super::{Credentials, format_expiry, unix_now};
-use crate::output::shell_word;
 use anyhow::{anyhow, bail};
+use quorate_operations::terminal::output::shell_word;
 use quorate_tls::Connector;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

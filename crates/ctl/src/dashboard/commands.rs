@@ -1,7 +1,7 @@
 //! The words that make a command on the page reach the cluster as `quorate dashboard` does.
 
 use crate::flags::{Global, variable};
-use crate::output::shell_word;
+use quorate_operations::terminal::output::shell_word;
 use serde_json::{Value, json};
 use std::env;
 
@@ -48,7 +48,7 @@ mod tests {
         let settings = settings.map(|(flag, value)| (flag, value.to_owned()));
         assert_eq!(
             words("quorate", &settings, |_| false),
-            json!({"program": "quorate", "flags": r"--endpoints=https://a:1 --key='/it'\''s my/key' --user=root"})
+            json!({"program": "quorate", "flags": r#"--endpoints=https://a:1 --key="/it's my/key" --user=root"#})
         );
         assert_eq!(
             words("/a b/quorate", &settings, |name| name != "ETCDCTL_KEY")["program"],

@@ -7,11 +7,10 @@ pub(super) mod json;
 pub(super) mod text;
 
 use super::failure::{Failure, code};
-use crate::Table;
-use crate::output;
 use clap::ValueEnum;
 use prost::Message;
 use quorate_etcd_api::etcdserverpb::{Member, ResponseHeader};
+use quorate_operations::terminal::{Table, output};
 use text::Text;
 
 /// The formats of `--write-out`.

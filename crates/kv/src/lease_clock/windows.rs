@@ -85,8 +85,8 @@ impl Keyspace {
 impl LeaseClock {
     /// The entry that the leader proposes instead of `checkpoint`, or `None` if no window is open or needed.
     ///
-    /// Use [`Self::checkpoint_without_new_windows`] unless all members have [`crate::Feature::BoundedLeaseTime`]. Also
-    /// use it while this member replays its log after a restart, because old renewals would extend abandoned leases.
+    /// Use [`Self::checkpoint_without_new_windows`] while this member replays its log after a restart, because
+    /// old renewals would extend abandoned leases.
     #[must_use]
     pub fn window_checkpoint(&self, checkpoint: LeaseCheckpoint) -> Option<WindowCheckpoint> {
         let requested = self.windows.requested.union(&self.windows.requested_earlier);
@@ -269,7 +269,7 @@ impl Windows {
 /// The length of a lease's window. Clients usually renew after a third of the TTL.
 ///
 /// An epoch lasts at least the TTL minus [`MAX_GAP`] on every member, which is longer than any usable window.
-/// Members rely on each other to use the same length, so changing it requires a new [`crate::Feature`].
+/// Members rely on each other to use the same length, so it must not differ between adjacent releases.
 fn window_length(ttl_secs: i64) -> Duration {
     (time_to_live(ttl_secs) / 2).min(MAX_WINDOW)
 }

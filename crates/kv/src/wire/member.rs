@@ -1,9 +1,6 @@
 //! The message by which members publish themselves, in the log and in snapshots.
 //!
-//! Release 0.1.0 does not know of features. When a member of that release starts, it compares what is published
-//! about it with its own settings, and publishes itself again if they differ. So a member with features publishes
-//! one peer URL too many. If it is later started with release 0.1.0, the difference makes it publish itself anew,
-//! and nobody goes on believing that it understands those features.
+//! A member with features publishes its last peer URL twice. That is part of the stored format.
 
 use super::convert::numbered;
 use super::messages::{MemberMessage, StateCheckMessage, StateHashMessage};

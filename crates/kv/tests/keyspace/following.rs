@@ -14,13 +14,25 @@ fn last_entry(epoch: u64, after: i64) -> FollowEntry {
     }
 }
 
+fn fence(keyspace: &mut Keyspace) {
+    let pairing = Pairing {
+        is_closed: true,
+        ..Pairing::default()
+    };
+    let entry = FollowEntry {
+        pairing: Some(pairing),
+        ..FollowEntry::default()
+    };
+    keyspace.admit_follower(entry).unwrap();
+}
+
 #[test]
 fn only_the_current_follower_writes_and_no_lease_expires() {
     let mut keyspace = Keyspace::new();
     grant(&mut keyspace, 1);
     let expiry = expired(1, keyspace.lease(LeaseId(1)).unwrap().epoch);
     assert!(keyspace.admit_follower(last_entry(0, 1)).is_err(), "it is open");
-    keyspace.close();
+    fence(&mut keyspace);
     for command in [put_command("a", "1"), renew(&[1]), compact(1), expiry.clone()] {
         assert_eq!(err(&mut keyspace, command), Error::Closed);
     }
@@ -40,7 +52,7 @@ fn an_entry_and_a_snapshot_with_every_field_of_the_pairing_keep_their_bytes() {
     let entry = *FollowEntry::decode(&bytes).unwrap().unwrap();
     let mut keyspace = Keyspace::new();
     assert_eq!(entry.encode(), bytes);
-    keyspace.close();
+    fence(&mut keyspace);
     assert_eq!(keyspace.admit_follower(entry), Ok(vec![put_command("a", "1")]));
     let written = snapshot(&mut keyspace, 1 << 20);
     let text = hex(&written.concat()) + "\n";

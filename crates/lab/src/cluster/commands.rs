@@ -1,8 +1,8 @@
 //! Carries out commands. Each is checked first, so that a refused one leaves no trace.
 
 use quorate_kv::Proposal;
-use quorate_node::DriverInput;
 use quorate_node::apply::{Reading, Respond};
+use quorate_node::driver::DriverInput;
 use quorate_raft::{Consistency, NodeId, Transferee};
 
 use super::Cluster;

@@ -1,6 +1,6 @@
 //! The lives of nodes: they start, meet their peers, stop, join and leave.
 
-use quorate_node::DriverInput;
+use quorate_node::driver::DriverInput;
 use quorate_raft::{Configuration, MemberInfo, NodeId, Precondition, Target};
 
 use super::Cluster;

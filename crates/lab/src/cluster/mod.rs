@@ -9,7 +9,7 @@ mod observer;
 mod replicas;
 mod work;
 
-use quorate_node::DriverInput;
+use quorate_node::driver::DriverInput;
 use quorate_raft::{Configuration, Delivery, Limits, Node, NodeId, RoleKind};
 
 use crate::client::Clients;

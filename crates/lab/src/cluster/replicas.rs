@@ -1,6 +1,6 @@
 //! Runs the commands of the lesson on state machine replication, and compares the resulting states.
 
-use quorate_node::DriverInput;
+use quorate_node::driver::DriverInput;
 use quorate_raft::NodeId;
 
 use super::Cluster;

@@ -1,7 +1,7 @@
 //! Carries out the work of the drivers. Only messages and syncs take virtual time.
 
-use quorate_node::DriverInput;
 use quorate_node::codec::{Frame, frame};
+use quorate_node::driver::DriverInput;
 use quorate_node::transfer::Sender;
 use quorate_raft::{Delivery, Event, NodeId, Payload, SendSnapshot};
 
@@ -71,7 +71,7 @@ impl Cluster {
             Ok(())
         };
         // The picture shows a snapshot as one packet. That arrives whole or not at all, so no transfer is resumed.
-        sender.offer(frame::VERSION, &mut out)?;
+        sender.offer(&mut out)?;
         sender.on_frame(Frame::SnapshotResume { next: 0 }, frame::FETCH_BYTES, &mut out)?;
         self.send(
             id,

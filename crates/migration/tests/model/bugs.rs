@@ -30,11 +30,6 @@ pub(crate) enum Bug {
     ForcedRollbackSkipsConfirmation,
     AbandonsPartitionedProxy,
     AbandonedProxyStartsAlone,
-    UnfreezesEveryEpoch,
-    UnfreezesAfterUnknownCommit,
-    KeepsLateFreeze,
-    FreezeOutlivesMigration,
-    ReplicatorOutlivesTimeout,
     RecoveryIgnoresMissingProxy,
     RecoveryIsNotNoticed,
     ReplacedClusterKeepsSending,
@@ -166,46 +161,6 @@ fn abandoned_proxy_must_be_down() {
 fn abandoned_proxy_must_reach_a_peer() {
     let scenario = Scenario::new(New, &[ForceRollback]).faults(1, &[ProxyCrash]);
     find(Bug::AbandonedProxyStartsAlone, SplitBrain, &scenario);
-}
-
-#[test]
-fn unfreeze_must_spare_later_epochs() {
-    let scenario = Scenario::new(Old, &[Cutover, Cutover])
-        .without_proxies()
-        .faults(1, &[Timeout]);
-    find(Bug::UnfreezesEveryEpoch, SplitBrain, &scenario);
-}
-
-#[test]
-fn unknown_commit_must_keep_etcd_frozen() {
-    let scenario = Scenario::new(Old, &[Cutover])
-        .without_proxies()
-        .faults(1, &[ReplicatorCrash]);
-    find(Bug::UnfreezesAfterUnknownCommit, SplitBrain, &scenario);
-}
-
-#[test]
-fn late_freeze_must_be_lifted() {
-    let scenario = Scenario::new(Old, &[Cutover])
-        .without_proxies()
-        .faults(1, &[Timeout]);
-    find(Bug::KeepsLateFreeze, Unavailable, &scenario);
-}
-
-#[test]
-fn freeze_must_not_arrive_after_the_end() {
-    let scenario = Scenario::new(Old, &[Cutover, Finish])
-        .without_proxies()
-        .faults(1, &[Timeout]);
-    find(Bug::FreezeOutlivesMigration, Unavailable, &scenario);
-}
-
-#[test]
-fn replaced_replicator_must_not_edit_users() {
-    let scenario = Scenario::new(New, &[Rollback, Cutover])
-        .without_proxies()
-        .faults(1, &[LeaderChange]);
-    find(Bug::ReplicatorOutlivesTimeout, SplitBrain, &scenario);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The two clusters and their clients.
 
 use quorate_migration::directive::{Directive, Route};
-use quorate_migration::{Pairing, Phase, Side};
+use quorate_migration::{Pairing, Side};
 
 use crate::bugs::Bug;
 use crate::operators::Command;
@@ -24,32 +24,14 @@ pub(crate) enum Entry {
     LeaseExpiry,
 }
 
-/// The fence of a pairing without proxies.
-#[derive(Clone, Debug, Hash)]
-pub(crate) struct EtcdFence {
-    /// The epochs that have frozen etcd.
-    pub(crate) alarms: Vec<u64>,
-    pub(crate) are_users_closed: bool,
-}
-
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub(crate) enum Request {
     /// A compare-and-swap whose sender does not learn the outcome.
     Store(Shared<Pairing>),
     /// A replicator's write to etcd, which has not reached its proxy yet.
-    Copy {
-        epoch: u64,
-        proxy: usize,
-        index: usize,
-    },
+    Copy { epoch: u64, proxy: usize, index: usize },
     /// A client's write to etcd, which has passed the fence and lost its connection.
     LateWrite,
-    Freeze {
-        epoch: u64,
-    },
-    Unfreeze {
-        epoch: u64,
-    },
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -107,8 +89,7 @@ impl World {
                 .any(|proxy| proxy.route == Some(Route::To(side)))
         };
         match side {
-            Side::Old if self.has_proxies() => is_routed(),
-            Side::Old => !self.is_frozen() && !self.etcd_fence.are_users_closed,
+            Side::Old => is_routed(),
             // The recovered cluster has no fence, and gets clients even before a proxy has examined it.
             Side::New if self.history.is_new_cluster_replaced => is_routed(),
             Side::New => {
@@ -117,10 +98,6 @@ impl World {
                 !self.pairing.is_closed && (has_direct_clients || is_routed())
             }
         }
-    }
-
-    pub(crate) fn is_frozen(&self) -> bool {
-        !self.etcd_fence.alarms.is_empty()
     }
 
     pub(crate) fn cluster(&self, side: Side) -> &Cluster {
@@ -144,11 +121,7 @@ impl World {
         }
         self.record_transition(next);
         self.pairing = next.clone();
-        match Directive::of(next) {
-            Some(directive) => self.publish(directive.into()),
-            None if next.phase() == Phase::Ended => self.unfreeze(next.epoch),
-            None => {}
-        }
+        self.publish(Directive::of(next).expect("every pairing has proxies").into());
         true
     }
 
@@ -160,16 +133,6 @@ impl World {
         }
         if self.old.log.len() == index {
             self.old.log.push(self.new.log[index]);
-        }
-    }
-
-    pub(crate) fn unfreeze(&mut self, epoch: u64) {
-        if self.has_bug(Bug::UnfreezesEveryEpoch) {
-            self.etcd_fence.alarms.clear();
-        }
-        self.etcd_fence.alarms.retain(|alarm| *alarm > epoch);
-        if self.is_frozen() {
-            self.milestones.push(Milestone::LateUnfreezeIgnored);
         }
     }
 
@@ -187,24 +150,10 @@ impl World {
             }
             Request::Copy { .. } => self.milestones.push(Milestone::StaleCopyRejected),
             Request::LateWrite => self.change_etcd_behind_proxies(Entry::Unacknowledged),
-            Request::Freeze { epoch } => self.freeze(*epoch),
-            Request::Unfreeze { epoch } => self.unfreeze(*epoch),
-        }
-    }
-
-    fn freeze(&mut self, epoch: u64) {
-        if self.pairing.is_active() || self.has_bug(Bug::FreezeOutlivesMigration) {
-            self.etcd_fence.alarms.push(epoch);
-        }
-        if self.pairing.phase() == Phase::Following {
-            self.milestones.push(Milestone::LateFreeze);
         }
     }
 
     fn change_etcd_behind_proxies(&mut self, entry: Entry) {
-        if self.is_frozen() {
-            return;
-        }
         self.old.log.push(entry);
         if self.pairing.source() == Side::New {
             self.milestones.push(Milestone::ReplicaDiverged);

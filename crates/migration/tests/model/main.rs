@@ -13,9 +13,7 @@
 //!    later one.
 //! 6. An operator repeats an interrupted forced rollback, and forces a rollback if the new cluster is lost after a
 //!    cutover was requested. Only availability depends on this.
-//! 7. Without proxies, timeouts stop a replaced replicator from changing etcd's keys and users, closed users and expired
-//!    relay leases stop every client, and no freeze arrives after the migration has ended.
-//! 8. A recovery replaces a new cluster that has stopped, whose directives are no longer in transit, and which had no
+//! 7. A recovery replaces a new cluster that has stopped, whose directives are no longer in transit, and which had no
 //!    direct clients. The model's recovery keeps all of that cluster's writes.
 //!
 //! A late client write or an expired lease can make etcd diverge while it is the replica. The model checks that no

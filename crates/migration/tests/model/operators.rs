@@ -150,6 +150,8 @@ impl World {
             Command::Rollback => requests::switch(current, Side::Old),
             Command::ForceRollback | Command::Recover => return None,
             Command::Register(proxy) => {
+                requests::check_source_is_known(current, &self.current_reports(&Directive::of(current)?))
+                    .ok()?;
                 requests::register(current, (*self.proxies.get(proxy)?.identity).clone())
             }
             Command::Abandon(proxy) => {

@@ -46,8 +46,6 @@ pub(crate) enum Milestone {
     StaleStoreRejected,
     StaleCopyRejected,
     ReplicaDiverged,
-    LateFreeze,
-    LateUnfreezeIgnored,
     RecoveredClusterFollowed,
     CutoverUndoneAfterRecovery,
 }
@@ -191,9 +189,6 @@ impl World {
     }
 
     fn do_all_clients_reach_etcd(&self) -> bool {
-        if !self.has_proxies() {
-            return self.is_writable(Side::Old);
-        }
         let mut routes = self
             .proxies
             .iter()

@@ -15,7 +15,7 @@ use crate::world::World;
 pub(crate) struct Replicator {
     /// The pairing that the replicator is storing, or has stored last.
     pairing: Shared<Pairing>,
-    /// That pairing's directive. It lists no proxy if the pairing has none.
+    /// That pairing's directive.
     directive: Shared<Directive>,
     step: Step,
     answers: Answers,
@@ -48,7 +48,6 @@ pub(crate) enum ReplicatorAction {
     DelayCopy {
         proxy: usize,
     },
-    LiftAlarms,
     Compare,
     CompareEarly,
     CompleteTask,
@@ -127,7 +126,6 @@ impl World {
                 let index = self.old.log.len();
                 self.send(Request::Copy { epoch, proxy, index });
             }
-            ReplicatorAction::LiftAlarms => self.unfreeze(epoch),
             ReplicatorAction::Compare | ReplicatorAction::CompareEarly => self.compare(id),
             ReplicatorAction::CompleteTask => self.complete_task(id),
             ReplicatorAction::FailToReach(side) => {
@@ -141,7 +139,7 @@ impl World {
         if matches!(task, Task::Replicate | Task::Prepare | Task::Drain) {
             self.copy_actions(replicator, offer);
         }
-        if matches!(task, Task::Prepare | Task::Freeze | Task::Drain) {
+        if matches!(task, Task::Prepare | Task::Drain) {
             offer(ReplicatorAction::TimeOut);
             for side in [Side::Old, Side::New] {
                 if self.cluster(side).is_unreachable {
@@ -156,9 +154,7 @@ impl World {
                 self.history.was_rollback_forced
                     && is_overridden(&replicator.pairing, &self.current_reports(&replicator.directive))
             }
-            Task::Prepare | Task::Unfreeze(_) => true,
-            Task::Freeze => self.etcd_fence.alarms.contains(&replicator.pairing.epoch),
-            Task::Settle => self.has_proxies() || self.may_edit_etcd(replicator),
+            Task::Prepare | Task::Settle => true,
         };
         if is_complete {
             offer(ReplicatorAction::CompleteTask);
@@ -197,23 +193,17 @@ impl World {
             return;
         }
         let pairing = &replicator.pairing;
-        let needs_freeze = pairing.phase() == Phase::Draining && pairing.source() == Side::Old;
-        let has_alarm = self.etcd_fence.alarms.iter().any(|alarm| *alarm <= pairing.epoch);
-        if has_alarm && !needs_freeze && !self.has_bug(Bug::KeepsLateFreeze) {
-            offer(ReplicatorAction::LiftAlarms);
-        }
         if !self.has_backlog(pairing.source()) {
             return;
         }
         let is_admitted = match pairing.source() {
             Side::Old => self.is_current(replicator) && self.pairing.is_closed && !self.new.is_unreachable,
-            Side::New if self.has_proxies() => {
+            Side::New => {
                 for proxy in listed(&replicator.directive) {
                     offer(ReplicatorAction::DelayCopy { proxy });
                 }
                 listed(&replicator.directive).any(|proxy| self.admits_writer(proxy, pairing.epoch))
             }
-            Side::New => self.may_edit_etcd(replicator) && !self.is_frozen(),
         };
         if is_admitted {
             offer(ReplicatorAction::Copy);
@@ -222,12 +212,6 @@ impl World {
 
     fn is_current(&self, replicator: &Replicator) -> bool {
         replicator.pairing.epoch == self.pairing.epoch
-    }
-
-    /// Without proxies, only a timeout stops a replicator that has been replaced.
-    fn may_edit_etcd(&self, replicator: &Replicator) -> bool {
-        !self.old.is_unreachable
-            && (self.is_current(replicator) || self.has_bug(Bug::ReplicatorOutlivesTimeout))
     }
 
     fn has_backlog(&self, source: Side) -> bool {
@@ -245,23 +229,11 @@ impl World {
     fn complete_task(&mut self, id: usize) {
         let replicator = self.replicators[id].clone();
         let source = replicator.pairing.source();
-        let epoch = replicator.pairing.epoch;
         let outcome = match &replicator.step {
             Step::Running(Task::Replicate) => Outcome::Reported(self.current_reports(&replicator.directive)),
             Step::Running(Task::Prepare) => Outcome::Prepared,
             Step::Running(Task::PauseClients) => self.pause_outcome(&replicator),
-            Step::Running(Task::Freeze) => Outcome::Frozen,
-            Step::Running(Task::Unfreeze(reason)) => {
-                self.send(Request::Unfreeze { epoch });
-                Outcome::Unfrozen(reason.clone())
-            }
-            Step::Running(Task::Settle) => {
-                if !self.has_proxies() {
-                    self.etcd_fence.are_users_closed = source == Side::New;
-                    self.send(Request::Unfreeze { epoch });
-                }
-                Outcome::Settled
-            }
+            Step::Running(Task::Settle) => Outcome::Settled,
             Step::Compared { verified } => self.drain_outcome(source, *verified),
             Step::Idle | Step::Storing | Step::Running(Task::Drain) => unreachable!("no task can complete"),
         };
@@ -312,12 +284,7 @@ impl World {
     fn conclude(&mut self, id: usize, outcome: Outcome) {
         let pairing = self.replicators[id].pairing.clone();
         match decide(&pairing, outcome) {
-            Decision::Run(task) => {
-                if task == Task::Freeze {
-                    self.send(Request::Freeze { epoch: pairing.epoch });
-                }
-                self.replicators[id].step = Step::Running(task);
-            }
+            Decision::Run(task) => self.replicators[id].step = Step::Running(task),
             Decision::Store(next) => {
                 if next.source != pairing.source && pairing.follower != self.pairing.follower {
                     self.milestones.push(Milestone::ReplacedReplicatorTriedToCommit);
@@ -352,9 +319,6 @@ impl World {
     fn crash(&mut self, id: usize) {
         if self.replicators[id].step == Step::Storing {
             let next = self.replicators[id].pairing.clone();
-            if self.has_bug(Bug::UnfreezesAfterUnknownCommit) {
-                self.unfreeze(next.epoch);
-            }
             self.send(Request::Store(next));
         }
         self.reset(id);

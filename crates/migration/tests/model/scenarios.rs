@@ -85,13 +85,16 @@ fn recovery_can_race_with_the_commands_that_follow_a_cutover() {
 }
 
 #[test]
+fn proxy_that_registers_after_a_rollback_agrees_with_the_others_after_a_recovery() {
+    let scenario = Scenario::new(New, &[Rollback, Register(1), Recover]).proxies(1, &["a", "b"]);
+    exhaust(scenario.writes(0), &[RollbackCommitted, Registered]);
+}
+
+#[test]
 fn random_walks_with_a_recovery_find_no_violation() {
     let mut explorer = Explorer::default();
     for seed in 0..1_000 {
         let mut scenario = random_scenario(seed);
-        if scenario.members.is_empty() {
-            continue;
-        }
         scenario.commands.push(Recover);
         if let Err(counterexample) = explorer.walk(&scenario, seed) {
             panic!("seed {seed}: {counterexample}");
@@ -102,15 +105,6 @@ fn random_walks_with_a_recovery_find_no_violation() {
         CutoverUndoneAfterRecovery,
         RollbackCommitted,
     ]);
-}
-
-#[test]
-fn cutovers_without_proxies_survive_delayed_alarms() {
-    let scenario = Scenario::new(Old, &[Cutover, Cutover]).without_proxies();
-    exhaust(
-        scenario.faults(1, &[Timeout, ReplicatorCrash]).writes(1),
-        &[CutoverCommitted, LateFreeze, LateUnfreezeIgnored],
-    );
 }
 
 #[test]
@@ -148,16 +142,6 @@ fn forced_rollback_can_race_with_other_commands() {
     for scenario in scenarios {
         exhaust(scenario.writes(1), &[PairingOverridden, WriteDiscardedByForce]);
     }
-}
-
-#[test]
-#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
-fn round_trip_without_proxies_survives_any_two_faults() {
-    let scenario = Scenario::new(Old, &[Cutover, Rollback]).without_proxies();
-    exhaust(
-        scenario.faults(2, ALL_FAULTS).writes(1),
-        &[RollbackCommitted, LateFreeze],
-    );
 }
 
 #[test]
@@ -244,8 +228,7 @@ fn random_scenario(seed: u64) -> Scenario {
     let scenario = Scenario::new(source, &commands)
         .faults(rng.u8(1..=10), faults)
         .writes(6);
-    match rng.u8(..5) {
-        0 => scenario.without_proxies(),
+    match rng.u8(1..5) {
         1 => scenario.proxies(3, &["a", "b", "c"]),
         2 => scenario.proxies(2, &["a", "b", "c"]),
         // The third proxy can replace the second.

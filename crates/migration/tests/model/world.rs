@@ -6,7 +6,7 @@ use quorate_migration::directive::Directive;
 use quorate_migration::{Pairing, Phase, Proxy, Side, Takeover};
 
 use crate::bugs::Bug;
-use crate::clusters::{Cluster, ClusterAction, EtcdFence, Request};
+use crate::clusters::{Cluster, ClusterAction, Request};
 use crate::operators::{Command, ForcedRun, OperatorAction};
 use crate::properties::{History, Milestone};
 use crate::proxies::{ProxyAction, ProxyProcess};
@@ -56,7 +56,6 @@ pub(crate) struct World {
     pub(crate) scenario: Shared<Scenario>,
     pub(crate) old: Cluster,
     pub(crate) new: Cluster,
-    pub(crate) etcd_fence: EtcdFence,
     pub(crate) pairing: Shared<Pairing>,
     pub(crate) proxies: Vec<ProxyProcess>,
     pub(crate) replicators: [Replicator; 2],
@@ -96,10 +95,6 @@ impl Scenario {
         }
     }
 
-    pub(crate) fn without_proxies(self) -> Scenario {
-        self.proxies(0, &[])
-    }
-
     pub(crate) fn faults(self, max_faults: u8, faults: &'static [Fault]) -> Scenario {
         Scenario {
             faults,
@@ -131,7 +126,7 @@ impl Scenario {
             is_closed: self.source == Side::Old,
             source: self.source.into(),
             phase: Phase::Following.into(),
-            takeover: (!self.members.is_empty()).then(|| Box::new(takeover)),
+            takeover: Some(Box::new(takeover)),
             ..Pairing::default()
         }
     }
@@ -163,10 +158,6 @@ impl World {
             scenario: scenario.clone().into(),
             old: Cluster::default(),
             new: Cluster::default(),
-            etcd_fence: EtcdFence {
-                alarms: Vec::new(),
-                are_users_closed: scenario.source == Side::New,
-            },
             proxies: (0..scenario.members.len())
                 .map(|index| ProxyProcess::new(scenario, index))
                 .collect(),
@@ -220,10 +211,6 @@ impl World {
     pub(crate) fn has_bug(&self, bug: Bug) -> bool {
         self.scenario.bug == Some(bug)
     }
-
-    pub(crate) fn has_proxies(&self) -> bool {
-        !self.proxies.is_empty()
-    }
 }
 
 impl fmt::Display for World {
@@ -233,9 +220,6 @@ impl fmt::Display for World {
             "{:?} | old {:?} new {:?}",
             self.pairing, self.old.log, self.new.log
         )?;
-        if !self.has_proxies() {
-            write!(f, " | {:?}", self.etcd_fence)?;
-        }
         for (index, proxy) in self.proxies.iter().enumerate() {
             match proxy.route {
                 Some(route) => write!(f, " | proxy {index} {route:?}")?,

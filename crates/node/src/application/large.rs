@@ -1,6 +1,6 @@
 //! A state machine whose values are too many for memory.
 //!
-//! The state is a serde type, as with [`StateMachine`](crate::StateMachine). Instead of each large value it has a
+//! The state is a serde type, as with [`StateMachine`](crate::application::StateMachine). Instead of each large value it has a
 //! handle of eight bytes, a [`Stored`]. The values are in segments, and snapshots do not copy them.
 
 mod overlay;
@@ -28,7 +28,7 @@ use crate::contract::{ApplyError, EncodeError, Machine, RestoreError, SnapshotEr
 /// A replicated state machine that keeps large values on disk, in [`Values`].
 ///
 /// The in-memory state holds a [`Stored`] handle for each value. The determinism, snapshot and versioning rules of
-/// [`StateMachine`](crate::StateMachine) also apply to this trait.
+/// [`StateMachine`](crate::application::StateMachine) also apply to this trait.
 pub trait LargeStateMachine: Default + Serialize + DeserializeOwned + Send + 'static {
     /// A replicated request that modifies the state.
     type Command: Serialize + DeserializeOwned + Send + 'static;
@@ -39,14 +39,14 @@ pub trait LargeStateMachine: Default + Serialize + DeserializeOwned + Send + 'st
     /// The result of a query.
     type Answer: Send + 'static;
 
-    /// The version of the state machine's behavior. See [`StateMachine::VERSION`](crate::StateMachine::VERSION).
+    /// The version of the state machine's behavior. See [`StateMachine::VERSION`](crate::application::StateMachine::VERSION).
     const VERSION: u32 = 1;
 
-    /// The oldest supported version. See [`StateMachine::OLDEST_VERSION`](crate::StateMachine::OLDEST_VERSION).
+    /// The oldest supported version. See [`StateMachine::OLDEST_VERSION`](crate::application::StateMachine::OLDEST_VERSION).
     const OLDEST_VERSION: u32 = 1;
 
     /// Whether members compare their states to detect divergence. For values on disk, the comparison covers only the
-    /// bytes at the time of insertion. See [`StateMachine::COMPARES_STATES`](crate::StateMachine::COMPARES_STATES).
+    /// bytes at the time of insertion. See [`StateMachine::COMPARES_STATES`](crate::application::StateMachine::COMPARES_STATES).
     const COMPARES_STATES: bool = true;
 
     /// Applies a committed command. All members must insert the same values in the same order.
@@ -75,7 +75,7 @@ pub trait LargeStateMachine: Default + Serialize + DeserializeOwned + Send + 'st
     /// disk.
     fn query(&self, query: Self::Query, values: &Values) -> Self::Answer;
 
-    /// Migrates the state to a new version. See [`StateMachine::migrate`](crate::StateMachine::migrate).
+    /// Migrates the state to a new version. See [`StateMachine::migrate`](crate::application::StateMachine::migrate).
     ///
     /// # Errors
     /// See [`Self::apply`].
@@ -84,7 +84,7 @@ pub trait LargeStateMachine: Default + Serialize + DeserializeOwned + Send + 'st
     }
 
     /// Like [`Self::migrate`], but can fail without stopping the node. See
-    /// [`StateMachine::try_migrate`](crate::StateMachine::try_migrate).
+    /// [`StateMachine::try_migrate`](crate::application::StateMachine::try_migrate).
     ///
     /// A trial writes nothing to disk, so the migration can read back only the last 128 MiB of the values that it has
     /// inserted.
@@ -103,7 +103,7 @@ pub trait LargeStateMachine: Default + Serialize + DeserializeOwned + Send + 'st
     }
 
     /// Returns the first version that supports `command`. See
-    /// [`StateMachine::introduced_in`](crate::StateMachine::introduced_in).
+    /// [`StateMachine::introduced_in`](crate::application::StateMachine::introduced_in).
     fn introduced_in(_command: &Self::Command) -> u32 {
         1
     }

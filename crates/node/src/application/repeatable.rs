@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::contract::{EncodeError, Machine};
 
-/// A state machine whose responses can be serialized, so that [`crate::Sessions`] can cache them for retried
+/// A state machine whose responses can be serialized, so that [`crate::application::sessions::Sessions`] can cache them for retried
 /// requests.
 pub trait Repeatable: Machine {
     /// Encodes a response for the session's response cache.

@@ -47,7 +47,7 @@ impl Backlog {
 
 impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// The last entry that waits behind an undecided write, if there is one. The owner must report it to the driver as
-    /// [`ReadAhead`](crate::DriverInput::ReadAhead), or the decision may never be handed over.
+    /// [`ReadAhead`](crate::driver::DriverInput::ReadAhead), or the decision may never be handed over.
     #[must_use]
     pub fn last_waiting(&self) -> Option<&Entry> {
         self.backlog.entries.back()

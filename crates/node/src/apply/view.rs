@@ -1,7 +1,7 @@
 //! The view of the state at one index, of which a snapshot is made: when one is due, and how it is read.
 //!
 //! It is read chunk by chunk between batches, so that commands wait for one chunk at a time. With
-//! [`Typed`](crate::Typed) they wait for the whole state, which is encoded at once.
+//! [`Typed`](crate::application::Typed) they wait for the whole state, which is encoded at once.
 
 use std::sync::Arc;
 

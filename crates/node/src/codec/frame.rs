@@ -17,12 +17,11 @@
 //! stream the dialer offers a snapshot, the other end says from which chunk to continue, and confirms at the end
 //! that it has all of it.
 //!
-//! [`VERSION`] grows when a frame is added or changes its meaning. The two ends use the highest version that both
-//! know. Version 1 has no pings. Version 3 adds snapshots with lists of segments, whose receiver asks for their parts,
-//! and copies of damaged records. Version 4 adds the stream of signals with its reports, receipts, and lost records in snapshots.
-//! Version 5 adds requests between the programs on two members, on a bulk stream, and the question for the
-//! [status](crate::managed::ProcessStatus) of a process, which is a request sent instead of a [`Hello`]. It also lets
-//! a snapshot have [changes](crate::Machine::begin_changes).
+//! A bulk stream also carries requests between the programs on two members. The question for the
+//! [status](crate::managed::ProcessStatus) of a process, and the requests of a recovery, are sent instead of a [`Hello`].
+//!
+//! Both ends state their [`Release`](super::Release) in the handshake. A release may send a new kind of frame, or
+//! change the meaning of one, only to a peer whose release knows of that.
 
 mod body;
 mod handshake;
@@ -35,28 +34,12 @@ pub use handshake::{ClusterId, Hello, Incarnation, Inquiry, Introduction, Refusa
 
 use super::{DecodeError, Fetch};
 
-/// The newest version of the protocol that this code speaks.
-pub const VERSION: u32 = 5;
-/// The first version with [`Frame::Request`] and [`Frame::Response`].
-pub const REQUESTS_SINCE: u32 = 5;
-/// The first version whose members can restore a snapshot that has changes.
-pub(crate) const CHANGES_SINCE: u32 = 5;
-/// The first version with [`StreamKind::Signals`], [`Frame::Report`] and [`Frame::Receipt`].
-pub const SIGNALS_SINCE: u32 = 4;
-/// The first version in which the records of a snapshot may include lost ones.
-pub const LOSSES_SINCE: u32 = 4;
 /// The largest [`Frame::Report`], in bytes.
 pub const MAX_REPORT_BYTES: usize = 4000;
-/// The first version with [`Frame::ListOffer`], [`Frame::Fetch`] and [`Frame::Fetched`].
-pub const LISTS_SINCE: u32 = 3;
 /// The bytes after which the answer to a [`Fetch`] ends.
 pub const FETCH_BYTES: usize = 4 << 20;
 /// The largest such answer, in bytes. Its last record may have 64 MiB.
 pub const MAX_FETCHED_BYTES: usize = 72 << 20;
-/// The first version with [`Frame::Ping`] and [`Frame::Pong`].
-pub const PINGS_SINCE: u32 = 2;
-/// The oldest version of the protocol that this code speaks.
-pub const OLDEST_VERSION: u32 = 1;
 /// The size of a frame's header, in bytes.
 pub const HEADER_BYTES: usize = 16;
 /// The largest body that is accepted after a successful handshake, in bytes.

@@ -9,6 +9,7 @@ mod fetch;
 pub mod frame;
 mod members;
 mod origin;
+mod release;
 pub(crate) mod standby;
 mod start;
 pub mod stored;
@@ -21,6 +22,7 @@ pub use fetch::Fetch;
 pub use frame::{Frame, Hello, Incarnation, Inquiry, Introduction, Refusal, StreamKind, Welcome};
 pub(crate) use members::WireConfiguration;
 pub use origin::Origin;
+pub use release::{Release, TooOld};
 pub use start::{NAMED_STARTS, StartRecord};
 
 /// The reason why bytes cannot be decoded.

@@ -48,7 +48,7 @@ pub trait Machine: Send + 'static {
     /// stops, because skipping an entry that other members apply would make the replicas diverge.
     ///
     /// # Panics
-    /// This method must not panic. See [`StateMachine::apply`](crate::StateMachine::apply).
+    /// This method must not panic. See [`StateMachine::apply`](crate::application::StateMachine::apply).
     fn apply(&mut self, id: EntryId, command: Bytes) -> Result<Self::Response, ApplyError>;
 
     /// Called after each batch of commands has been applied, before the responses are sent. Use this hook to publish
@@ -134,27 +134,12 @@ pub trait Machine: Send + 'static {
     /// snapshots are large, this method is called instead of [`Self::begin_snapshot`]. Return `None` to take a full
     /// snapshot.
     ///
-    /// For an incremental snapshot, [`Self::restore`] and [`Self::export`] receive this view's chunks, then an empty
+    /// For an incremental snapshot, [`Self::restore`] receives this view's chunks, then an empty
     /// separator chunk, then all chunks of the earlier snapshot. The state machine must therefore never produce an
     /// empty chunk itself. Members send incremental snapshots to each other, so upgrade all members to a version that
     /// can restore them before any member creates one.
     fn begin_changes(&mut self, _since: u64) -> Option<Self::Snapshot> {
         None
-    }
-
-    /// Converts a snapshot that references segment files into a self-contained snapshot, for a member whose release
-    /// does not support segment files. This function runs on a separate thread and must produce the same chunks every
-    /// time.
-    ///
-    /// # Errors
-    /// Fails if the snapshot cannot be read or `out` returns an error. The default implementation always fails with
-    /// [`io::ErrorKind::Unsupported`].
-    fn export(
-        segments: Segments,
-        chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
-        out: &mut dyn FnMut(Bytes) -> io::Result<()>,
-    ) -> io::Result<()> {
-        no_export(segments, chunks, out)
     }
 
     /// The store of a supervised machine, whose own snapshots then hold only what is in memory. A wrapping machine must
@@ -188,18 +173,6 @@ pub trait Machine: Send + 'static {
     fn inner_command(command: &[u8]) -> Option<&[u8]> {
         Some(command)
     }
-}
-
-pub(crate) fn no_export(
-    _segments: Segments,
-    _chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
-    _out: &mut dyn FnMut(Bytes) -> io::Result<()>,
-) -> io::Result<()> {
-    Err(io::Error::new(
-        io::ErrorKind::Unsupported,
-        "the receiving member's release does not support snapshots with segment files; upgrade that \
-         member",
-    ))
 }
 
 /// The error returned when a command or response cannot be encoded.

@@ -25,5 +25,4 @@ pub use supervision::{
 };
 
 pub(crate) use framing::{OWN_ENTRY_PREFIX, STAMP_BYTES, STAMP_END, is_own, pin, split_stamp};
-pub(crate) use machine::no_export;
 pub(crate) use supervision::Culprit;

@@ -127,7 +127,7 @@ pub enum Effect {
     None,
     /// A new version is in effect. The applier saves a snapshot, so that no restart needs the earlier rules.
     Upgraded,
-    /// A long write was canceled. The applier saves a snapshot, because release 0.2.2 would hang if it replayed it.
+    /// A long write was canceled. The applier saves a snapshot, so that no restart has to replay it.
     WriteCanceled,
     /// The rows of the store are to be hashed as they are now, while later entries are applied.
     HashRows,
@@ -221,8 +221,6 @@ pub struct Program {
     pub commands: u64,
     /// A hash of the shape of its state.
     pub state: u64,
-    /// True if its release of Quorate can apply the entry that rewinds the replicated time.
-    pub can_rewind: bool,
     /// True if its release of Quorate can cancel a long write.
     pub can_cancel: bool,
 }

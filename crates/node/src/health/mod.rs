@@ -10,7 +10,6 @@
 //! - Nothing is a trouble before it has lasted for the monitor's timeout. After half of that the verdict is no
 //!   longer [`State::Well`].
 //! - A member whose own process was suspended does not count that time as silence of its peers.
-//! - A member of a release without reports is [`State::Unknown`], and is never in anybody's way.
 //! - No rule of safety depends on a report. A wrong one can only make a verdict wrong, move the leadership, or raise
 //!   or clear a space alarm.
 //!

@@ -102,8 +102,6 @@ pub enum Connection {
     /// Nothing that explains a silence.
     #[default]
     Ordinary,
-    /// The peer is connected, and of a release that sends no reports.
-    WithoutReports,
     /// Its host answers that nothing listens on its port.
     Refused,
     /// A process answers at its address, and gives this reason why it does not take part.
@@ -215,14 +213,7 @@ impl Monitor {
             .into_iter()
             .filter(|node| *node != status.id)
         {
-            let peer = self.peers.entry(node).or_insert_with(|| Peer::new(now));
-            if peer.connection == Connection::WithoutReports {
-                peer.report = None;
-                // Only a leader knows whether such a member answers.
-                if status.progress.get(&node).is_none_or(|progress| progress.active) {
-                    peer.hear(now, self.timeout);
-                }
-            }
+            self.peers.entry(node).or_insert_with(|| Peer::new(now));
         }
     }
 
@@ -265,7 +256,7 @@ impl Monitor {
             // Peers receive the sanitized text, and must find it equal to their own.
             engine_version: sample.engine_version.map(printable),
             hearing: peers()
-                .filter_map(|(node, peer)| Some((*node, self.hearing(*node, peer, status, now)?)))
+                .filter_map(|(node, peer)| Some((*node, self.hearing(peer, now)?)))
                 .collect(),
             clocks_ahead: peers()
                 .filter_map(|(node, peer)| Some((*node, peer.clock_ahead(sample.time_of_day, now)?)))
@@ -273,17 +264,13 @@ impl Monitor {
         }
     }
 
-    fn hearing(&self, node: NodeId, peer: &Peer, status: &Status, now: Duration) -> Option<Hearing> {
+    fn hearing(&self, peer: &Peer, now: Duration) -> Option<Hearing> {
         let half = self.timeout / 2;
         if now.saturating_sub(peer.heard.max(self.awake_since)) >= self.timeout {
             return Some(Hearing::Missed);
         }
-        // An open connection alone proves no life.
-        let is_proven = peer.connection != Connection::WithoutReports
-            || status.leader == Some(node)
-            || status.leader == Some(status.id);
         let has_no_gap = now.saturating_sub(peer.heard) < half && peer.heard >= peer.heard_since? + half;
-        (is_proven && has_no_gap).then_some(Hearing::Steady)
+        has_no_gap.then_some(Hearing::Steady)
     }
 
     fn recent_report(&self, node: NodeId, now: Duration) -> Option<&Report> {
@@ -446,10 +433,6 @@ impl Peer {
             Connection::Failed(reason) => (
                 Cause::Silent,
                 format!("is unreachable: no messages received for {silence} ({reason})"),
-            ),
-            Connection::WithoutReports => (
-                Cause::Silent,
-                "is unreachable: it is not responding to the leader".to_owned(),
             ),
             Connection::Ordinary => (
                 Cause::Silent,

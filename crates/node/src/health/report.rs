@@ -35,7 +35,7 @@ pub struct Report {
     pub disk_wait: Duration,
     /// The time that a sync of its log usually takes at present.
     pub sync: Duration,
-    /// The usage of its disk. Releases before 0.2.2 do not report it.
+    /// The usage of its disk.
     pub disk_space: Option<DiskSpace>,
     /// The age of its oldest uncommitted entry.
     pub commit_wait: Duration,
@@ -54,21 +54,20 @@ pub struct Report {
     pub archived_index: Index,
     /// What else it knows of that backup.
     pub backup: BackupReport,
-    /// The name and version of its embedded database. Releases before 0.2.2 do not report it.
+    /// The name and version of its embedded database.
     pub engine_version: Option<String>,
 }
 
 /// What the members tell each other of their continuous backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BackupReport {
-    /// The checksum of its URL. A member ignores what peers report of a backup with another URL. Release 0.2.0 reports
-    /// none.
+    /// The checksum of its URL. A member ignores what peers report of a backup with another URL.
     pub url_checksum: Option<u32>,
     /// The age of the oldest write that is not in it.
     pub lag: Duration,
     /// The earlier cluster whose backup this cluster may take over.
     pub predecessor: Option<Predecessor>,
-    /// The member's retention. Releases before 0.2.2 report neither this field nor the following ones.
+    /// The member's retention.
     pub retention_seconds: Option<u64>,
     /// The fingerprint of the key with which the member encrypts, if it has one.
     pub key: Option<u32>,
@@ -132,7 +131,8 @@ impl Report {
             commands: self.program.map_or(0, |program| program.commands),
             state: self.program.map_or(0, |program| program.state),
             archived_index: self.archived_index.0,
-            can_rewind: self.program.is_some_and(|program| program.can_rewind),
+            // Release 0.2.3 reads this. A member that can cancel a write can also rewind the time.
+            can_rewind: self.program.is_some_and(|program| program.can_cancel),
             can_cancel: self.program.is_some_and(|program| program.can_cancel),
             backup_url_checksum: self.backup.url_checksum,
             backup_lag: micros(self.backup.lag),
@@ -206,7 +206,6 @@ impl Report {
                 version: wire.version,
                 commands: wire.commands,
                 state: wire.state,
-                can_rewind: wire.can_rewind,
                 can_cancel: wire.can_cancel,
             }),
             archived_index: Index(wire.archived_index),

@@ -20,7 +20,6 @@ struct Member {
     given: Vec<Finding>,
     lost_proposals: u64,
     is_frozen: bool,
-    is_old: bool,
     verdict: Verdict,
 }
 
@@ -53,7 +52,6 @@ impl Cluster {
                 given: Vec::new(),
                 lost_proposals: 0,
                 is_frozen: false,
-                is_old: false,
                 verdict: Verdict::unknown(NodeId(id)),
             }
         };
@@ -86,16 +84,13 @@ impl Cluster {
                 ..Sample::new(&member.status, member.clock + now)
             };
             member.verdict = member.monitor.tick(now, &sample);
-            let report = (!member.is_old).then(|| member.monitor.report().encode());
+            let report = member.monitor.report().encode();
             sent.push((member.status.id, report));
         }
         for member in self.members.iter_mut().filter(|member| !member.is_frozen) {
             let id = member.status.id.0;
             for (from, report) in sent.iter().filter(|(from, _)| !self.cut.contains(&(from.0, id))) {
-                match report {
-                    Some(report) => member.monitor.receive(*from, report, now),
-                    None => member.monitor.set_connection(*from, Connection::WithoutReports),
-                }
+                member.monitor.receive(*from, report, now);
             }
         }
     }
@@ -381,12 +376,9 @@ fn a_leader_without_a_majority_hands_over_only_to_a_voter_that_has_one() {
 }
 
 #[test]
-fn members_of_an_older_release_are_unknown_and_fail_nobody() {
+fn member_that_refuses_or_rejects_connections_is_down() {
     let mut cluster = Cluster::of(3);
-    cluster.at(1).is_old = true;
-    cluster.at(2).is_old = true;
     cluster.pass(10);
-    assert_eq!(cluster.seen_by(3), "unknown");
     cluster.at(2).is_frozen = true;
     cluster
         .at(3)

@@ -17,11 +17,10 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::num::NonZeroU16;
 use std::str::FromStr;
 
-use quorate_raft::{EntryId, Index, MemberInfo, MemberKind, Term};
+use quorate_raft::{MemberInfo, MemberKind};
 
-use super::{PriorData, Site};
+use super::Site;
 use crate::codec::MemberContext;
-use crate::codec::frame::ClusterId;
 
 /// The desired membership of a managed cluster, parsed from a members file.
 ///
@@ -35,14 +34,10 @@ use crate::codec::frame::ClusterId;
 /// c=10.0.0.3:2380 witness
 /// d=10.1.0.1:2380 standby
 /// ```
-///
-/// To recover from quorum loss, add the line `recover NAME CLUSTER-ID INDEX@TERM`. It selects the surviving member
-/// whose data is used to bootstrap a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
     /// Sorted by name.
     members: Vec<WantedMember>,
-    recovery: Option<Recovery>,
     has_https: bool,
 }
 
@@ -58,23 +53,6 @@ pub struct WantedMember {
     pub kind: MemberKind,
     /// The site that the member belongs to. Its role depends on [which site is active](Wanted::active_site).
     pub site: Site,
-}
-
-/// A `recover` line in the members file, with which an operator declares permanent quorum loss and selects the member
-/// to recover from. `Display` formats the line.
-///
-/// The line includes the cluster ID and the surviving member's last log entry. It therefore takes effect only once,
-/// and is ignored if that member's log has grown.
-#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
-#[non_exhaustive]
-#[display("recover {survivor} {cluster} {last}")]
-pub struct Recovery {
-    /// The name of the surviving member whose data is used to bootstrap the new cluster.
-    pub survivor: String,
-    /// The ID of the cluster that lost quorum.
-    pub cluster: ClusterId,
-    /// The last entry in the surviving member's Raft log.
-    pub last: EntryId,
 }
 
 /// The error returned when a members file is invalid. The message explains how to correct the file.
@@ -102,11 +80,9 @@ enum SyntaxError {
     )]
     UnspecifiedAddress,
     #[error(
-        "expected `recover NAME CLUSTER-ID INDEX@TERM`; copy the line from the surviving member's log output"
+        "`recover` lines are not supported; delete this line, and run `quorate recover` after quorum loss"
     )]
     RecoverLine,
-    #[error("only one `recover` line is allowed")]
-    SecondRecoverLine,
 }
 
 /// A problem with the file as a whole.
@@ -131,11 +107,6 @@ enum ValidationError {
     OnlyStandbys,
     #[error("the {0} site must be able to run the cluster alone, but {1}")]
     InSite(Site, Box<ValidationError>),
-    #[error(
-        "member {name:?} in the `recover` line is not listed or is a witness; specify a listed member that \
-         stores data"
-    )]
-    InvalidSurvivor { name: String },
 }
 
 impl Wanted {
@@ -165,31 +136,11 @@ impl Wanted {
         self.members.iter().find(|member| member.address == address)
     }
 
-    /// True if a process with `prior_data` may join `cluster`. Joining sets that data aside, so a wrong address must
-    /// not capture a member of another cluster. The exception is the cluster that the `recover` line replaces, whose
-    /// members are meant to join the new one.
-    pub(super) fn admits(&self, prior_data: PriorData, cluster: ClusterId) -> bool {
-        // In the other cases, the process has no data, or data whose cluster ID is unreadable. Refusing the latter
-        // would prevent the replacement of a member with a corrupt identity file.
-        let PriorData::Cluster(prior_cluster) = prior_data else {
-            return true;
-        };
-        let is_being_replaced = self.recovery().is_some_and(|line| line.cluster == prior_cluster);
-        prior_cluster == cluster || is_being_replaced
-    }
-
     /// Returns the addresses of all members except the one with the given name.
-    #[doc(hidden)]
     #[must_use]
     pub fn others(&self, name: &str) -> Vec<String> {
         let others = self.members.iter().filter(|member| member.name != name);
         others.map(|member| member.address.clone()).collect()
-    }
-
-    /// Returns the file's `recover` line, if there is one.
-    #[must_use]
-    pub fn recovery(&self) -> Option<&Recovery> {
-        self.recovery.as_ref()
     }
 
     /// Returns true if any address uses `https://`. A member without peer TLS rejects such a file.
@@ -198,7 +149,7 @@ impl Wanted {
         self.has_https
     }
 
-    /// Returns the checksum with which processes compare their files. It excludes the `recover` line. The hashed text
+    /// Returns the checksum with which processes compare their files. The hashed text
     /// is part of the peer protocol: if it changed, different releases would never agree on a file.
     pub(super) fn checksum(&self) -> u32 {
         self.members.iter().fold(0, |sum, member| {
@@ -212,7 +163,7 @@ impl Wanted {
         })
     }
 
-    /// Adds one member or `recover` line. `item` contains no comma or comment.
+    /// Adds one member. `item` contains no comma or comment.
     fn parse_item(&mut self, item: &str) -> Result<(), SyntaxError> {
         // Remove spaces around `=`, so that `NAME = ADDRESS` is a single word.
         let item = match item.split_once('=') {
@@ -229,12 +180,6 @@ impl Wanted {
             // A member that is commented out in another syntax would otherwise be listed under a new name.
             [first, ..] if first.starts_with(';') || first.starts_with("//") => {
                 return Err(SyntaxError::Comment);
-            }
-            // Two survivors would each bootstrap a cluster.
-            ["recover", ..] if self.recovery.is_some() => return Err(SyntaxError::SecondRecoverLine),
-            ["recover", survivor, cluster, last] => {
-                let line = Recovery::parse(survivor, cluster, last).ok_or(SyntaxError::RecoverLine)?;
-                self.recovery = Some(line);
             }
             // This arm only selects a more helpful message than the ones below.
             ["recover", ..] => return Err(SyntaxError::RecoverLine),
@@ -277,16 +222,6 @@ impl Wanted {
         } else {
             self.validate_site(Site::Primary)?;
         }
-
-        // The other members stop until the survivor answers at its listed address, so an unlisted survivor would keep
-        // them down.
-        if let Some(line) = &self.recovery
-            && !self.named(&line.survivor).is_some_and(WantedMember::stores_data)
-        {
-            return Err(ValidationError::InvalidSurvivor {
-                name: line.survivor.clone(),
-            });
-        }
         Ok(())
     }
 
@@ -308,7 +243,6 @@ impl FromStr for Wanted {
     fn from_str(text: &str) -> Result<Self, WantedError> {
         let mut wanted = Self {
             members: Vec::new(),
-            recovery: None,
             has_https: false,
         };
         for (number, line) in (1..).zip(text.trim_start_matches(BYTE_ORDER_MARK).lines()) {
@@ -325,26 +259,6 @@ impl FromStr for Wanted {
             .validate()
             .map_err(|problem| WantedError(problem.to_string()))?;
         Ok(wanted)
-    }
-}
-
-impl Recovery {
-    /// Creates a `recover` line for the member `survivor` of `cluster`, whose last log entry is `last`.
-    #[must_use]
-    pub fn new(survivor: &str, cluster: ClusterId, last: EntryId) -> Self {
-        let survivor = survivor.to_owned();
-        Self {
-            survivor,
-            cluster,
-            last,
-        }
-    }
-
-    fn parse(survivor: &str, cluster: &str, last: &str) -> Option<Self> {
-        let cluster = ClusterId(u64::from_str_radix(cluster, 16).ok()?);
-        let (index, term) = last.split_once('@')?;
-        let last = EntryId::new(Index(index.parse().ok()?), Term(term.parse().ok()?));
-        Some(Self::new(survivor, cluster, last))
     }
 }
 

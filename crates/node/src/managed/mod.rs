@@ -1,8 +1,7 @@
 //! Automatic membership management: bootstrapping a cluster, replacing members that lost their data, and resizing.
 //!
 //! Every process has a *members file* ([`Wanted`]), whose entries are the *listed members*. In each *round*, a process
-//! requests the [`ProcessStatus`] at their addresses and decides from the [`Answers`]. After permanent quorum loss, an
-//! operator adds a `recover` line to the file. It selects the *survivor*, whose data bootstraps a new cluster.
+//! requests the [`ProcessStatus`] at their addresses and decides from the [`Answers`].
 //!
 //! A *node* is the Raft instance that a process runs under one member ID. An `Assignment` gives a process the cluster
 //! ID and the Raft configuration with which to start a node.
@@ -15,7 +14,6 @@
 //! | `planner` | Computes the membership change that a leader proposes. |
 //! | `site` | Derives which of two sites votes, and which members are standbys. |
 //! | `manual_change` | Rejects manual changes that the leader would revert. |
-//! | `recovery` | Stops the old cluster's members when a survivor may have replaced it. |
 //! | `old_data` | Decides when the data of earlier member IDs is deleted. |
 //! | `directory` | Inspects, moves and deletes files in a crash-safe way. |
 //! | `inspect` | Describes the copies of the data in a directory. |
@@ -30,11 +28,11 @@
 //! - Only a leader changes the membership, and only from answers that it has requested itself. A process must
 //!   therefore control a member's address in order to replace that member.
 //! - A members file changes the membership only if a quorum of voters has the same list, so a wrong list on a minority
-//!   removes no member. A `recover` line and redirecting connections to a listed address need no quorum, because
-//!   their purpose is to regain one.
+//!   removes no member. Redirecting connections to a listed address needs no quorum, because its purpose is
+//!   to regain one.
 //! - A listed member is never removed just because it is unreachable, so a partition cannot shrink the cluster.
 //! - A nonempty log may be the last copy. It is not moved until a quorum has committed the process's new ID, or an
-//!   operator has selected it as the survivor.
+//!   operator has recovered the cluster.
 //!
 //! The caller provides the network and the clock, so the simulator runs this code unmodified. Times are durations
 //! since an arbitrary origin. See `docs/internals/design/membership.md` for the design.
@@ -49,7 +47,6 @@ mod old_data;
 mod planner;
 mod process_status;
 mod reconciler;
-mod recovery;
 mod site;
 #[cfg(test)]
 mod tests;
@@ -65,12 +62,12 @@ pub use directory::{Directory, Lock};
 pub use joiner::{Assignment, Backup, JoinDecision, Joiner, Wait};
 pub use lifecycle::{Actions, Blocker, Inputs, Lifecycle, Next, Stop};
 pub use manual_change::ListConflict;
-pub use members_file::{Recovery, Wanted, WantedError, WantedMember};
+pub use members_file::{Wanted, WantedError, WantedMember};
 pub use old_data::{Examination, is_intact};
 pub use process_status::{
     Answers, HeldData, Membership, PriorData, ProcessStatus, STATUS_REQUEST, State, Unjoined,
 };
-pub use reconciler::{Action, GiveUpReason, Reconciler};
+pub use reconciler::{Action, Reconciler};
 pub use site::Site;
 
 /// True for this node itself and, on a leader, for each member that it has had contact with within an election timeout.

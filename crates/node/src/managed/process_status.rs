@@ -33,7 +33,7 @@ pub struct ProcessStatus {
     pub name: String,
     /// Whether the process runs a node.
     pub state: State,
-    /// The data of its node, or else its newest data that could be recovered. Releases up to 0.2.1 do not report it.
+    /// The data of its node, or else its newest data that could be recovered.
     pub provenance: Option<Provenance>,
 }
 
@@ -44,6 +44,16 @@ pub enum State {
     Unjoined(Unjoined),
     /// The process runs a Raft node.
     Member(Box<Membership>),
+}
+
+impl PriorData {
+    /// True if a process with this data may join `cluster`. Joining sets the data aside, so a wrong address must not
+    /// capture a member of another cluster.
+    pub(super) fn may_join(self, cluster: ClusterId) -> bool {
+        // Refusing data whose cluster ID is unreadable would prevent the replacement of a member with a corrupt
+        // identity file.
+        !matches!(self, Self::Cluster(prior) if prior != cluster)
+    }
 }
 
 impl State {
@@ -111,13 +121,12 @@ pub struct Membership {
     /// True if its own members file lists it. The leader waits for this to be false before it removes a running
     /// voter that is no longer listed, unless that voter is unreachable.
     pub is_wanted: bool,
-    /// The checksum of its members file. Release 0.2.0 does not report it. The leader counts `None` as a different
-    /// file.
+    /// The checksum of its members file.
     pub list_checksum: Option<u32>,
-    /// The last entry on its disk. Release 0.2.0 does not report it, so it reads as 0.
+    /// The last entry on its disk.
     pub durable_index: Index,
-    /// True if it knows of no corrupt record. Release 0.2.0 does not report it, so it reads as false. A peer counts
-    /// only such members as copies when it decides whether to delete its old data.
+    /// True if it knows of no corrupt record. A peer counts only such members as copies when it decides whether to
+    /// delete its old data.
     pub is_intact: bool,
 }
 

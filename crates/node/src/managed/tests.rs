@@ -9,11 +9,11 @@ mod late_mount;
 mod listing_errors;
 mod membership;
 mod newer_data;
+mod plans;
 mod repairs;
 mod returning;
 mod space;
 mod standby;
-mod survivor;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -32,7 +32,8 @@ use crate::storage::{Identity, Snapshots, StorageError, identity};
 
 #[test]
 fn members_file_accepts_common_formatting_variations() {
-    let text = "\u{feff}# Our cluster\r\nc=[::1]:3 witness\r\n\r\n  a=Host-1.example:1, b=10.0.0.2:2, # two\r\nrecover b 00ff 12@3";
+    let text =
+        "\u{feff}# Our cluster\r\nc=[::1]:3 witness\r\n\r\n  a=Host-1.example:1, b=10.0.0.2:2, # two\r\n";
     let wanted: Wanted = text.parse().unwrap();
     let members = wanted.members().iter();
     let members: Vec<_> = members.map(|it| (&*it.name, &*it.address, it.kind)).collect();
@@ -45,8 +46,6 @@ fn members_file_accepts_common_formatting_variations() {
     for text in ["a = h:1", "a=http://h:1/", "\"a=h:1\"", "'a' =\t'h:1'"] {
         assert_eq!(text.parse::<Wanted>().unwrap(), "a=h:1".parse().unwrap());
     }
-    let recovery = wanted.recovery().unwrap();
-    assert_eq!(recovery.to_string(), "recover b 00000000000000ff 12@3");
 }
 
 #[test]
@@ -77,16 +76,8 @@ fn invalid_members_file_reports_the_problem_without_quoting_the_line() {
         ("a=h:1,b=H:01,c=h:3", "duplicate peer address h:1"),
         ("a=h:1 witness", "all members are witnesses"),
         (
-            "a=h:1\nrecover a 1",
-            "line 2: expected `recover NAME CLUSTER-ID INDEX@TERM`",
-        ),
-        (
-            "a=h:1\nrecover b 1 1@1",
-            "member \"b\" in the `recover` line is not listed",
-        ),
-        (
-            "a=h:1\nrecover a 1 1@1\nrecover a 2 1@1",
-            "line 3: only one `recover` line",
+            "a=h:1\nrecover a 1 1@1",
+            "line 2: `recover` lines are not supported; delete this line",
         ),
     ] {
         let error = text.parse::<Wanted>().unwrap_err().to_string();
@@ -156,21 +147,13 @@ fn status() -> Status {
 }
 
 #[test]
-fn recover_line_must_match_the_name_cluster_and_last_log_entry() {
+fn quorum_loss_is_reported_after_the_timeout() {
     let status = status();
-    for (line, expected) in [
-        ("a 8 12@3", Action::Recover),
-        ("b 8 12@3", Action::Halted),
-        ("a 9 12@3", Action::Halted),
-        ("a 8 11@3", Action::Halted),
-        ("a 8 12@2", Action::Halted),
-    ] {
-        let wanted = format!("a=h:1,b=h:2,c=h:3,recover {line}").parse().unwrap();
-        let mut reconciler = Reconciler::new("a", ClusterId(8), Duration::from_secs(1));
-        let decide =
-            |second| reconciler.decide(&status, &wanted, &Answers::default(), Duration::from_secs(second));
-        assert_eq!([0, 4, 5].map(decide), [None, None, Some(expected)], "{line}");
-    }
+    let wanted = "a=h:1,b=h:2,c=h:3".parse().unwrap();
+    let mut reconciler = Reconciler::new("a", ClusterId(8), Duration::from_secs(1));
+    let decide =
+        |second| reconciler.decide(&status, &wanted, &Answers::default(), Duration::from_secs(second));
+    assert_eq!([0, 4, 5].map(decide), [None, None, Some(Action::Halted)]);
 }
 
 #[test]
@@ -239,14 +222,14 @@ fn restore(disk: &MemDisk, data: &[&str]) -> Result<bool, StorageError> {
         backup: Backup::Restorable,
         expects_cluster: false,
     };
-    assert_eq!(process.start(&inputs.wanted)?, None);
+    assert_eq!(process.start()?, None);
     process.addresses_to_poll(&inputs);
     while process.decide(&inputs, &Answers::default())? != Some(Next::Restore) {}
     write_node_files(disk, Directory::NEW_DATA, "new");
     for text in data {
         write_node_files(disk, "", text);
     }
-    process.end_recovery(true, &inputs.wanted, &Answers::default())
+    process.end_restore(true, &Answers::default())
 }
 
 fn write_identity(disk: &dyn Disk, cluster: ClusterId) {

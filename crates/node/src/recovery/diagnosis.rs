@@ -44,7 +44,7 @@ fn cause_and_detail(survey: &Survey) -> Option<(Cause, String)> {
             Cause::RecoveryUnfinished,
             format!("has an unfinished recovery, which has stopped {fenced}"),
         ),
-        // A member of an older release reports nothing, and may be part of a working quorum.
+        // A member whose release is too old is reported when its connection is refused.
         Err(PlanError::Healthy | PlanError::Busy(_) | PlanError::OlderRelease(_)) => return None,
         // Those members may have a quorum, so nothing shows that the cluster has lost it.
         Err(PlanError::MayBeRunning(reasons))

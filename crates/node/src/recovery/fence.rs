@@ -85,7 +85,7 @@ impl Fence {
         }
     }
 
-    /// The text in format 1, which is the only one that release 0.2.2 reads.
+    /// The text in format 1, which reports carry in a field of its own.
     pub(super) fn format_without_requests(&self) -> String {
         let mut fence = self.clone();
         fence.requests.clear();

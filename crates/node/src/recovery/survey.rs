@@ -55,8 +55,6 @@ pub struct Unreachable {
     pub id: SourceId,
     /// The error, for display.
     pub reason: String,
-    /// True if a process answered, but its release cannot take part in a recovery.
-    pub is_older_release: bool,
 }
 
 /// A member's description of its process and its data directory.

@@ -33,8 +33,6 @@ pub enum BackupCheck {
     Start(ClusterId, Index),
     /// An empty cluster is about to be bootstrapped.
     Bootstrap,
-    /// A `recover` line is about to take effect.
-    Recovery,
 }
 
 /// The reason why the continuous backup was not read. The reader has logged it.
@@ -157,11 +155,7 @@ fn backed_up_index(lineages: &[Source], cluster: ClusterId) -> Option<Index> {
 }
 
 /// Returns the newest lineage if its cluster has replaced `cluster`, whose data directory is at the root of `disk`.
-pub(crate) fn successor_among<'a>(
-    lineages: &'a [Source],
-    cluster: ClusterId,
-    disk: &dyn Disk,
-) -> Option<&'a Source> {
+fn successor_among<'a>(lineages: &'a [Source], cluster: ClusterId, disk: &dyn Disk) -> Option<&'a Source> {
     let newest = lineages.iter().max_by_key(|lineage| &lineage.id)?;
     let writer = newest.data.cluster().filter(|writer| *writer != cluster)?;
     let follows_own_lineage = lineages

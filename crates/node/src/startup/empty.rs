@@ -268,7 +268,7 @@ fn assert_may_start_empty(plan: &StartPlan, round: &Round<'_>, backup: Option<&B
     );
 }
 
-/// Releases up to 0.2.1 do not report the end of their log.
+/// A peer that does not describe its data may have entries.
 fn may_have_entries(answer: &Introduction) -> bool {
     Provenance::of(answer).is_none_or(|data| data.is_active || data.last.index > Index::ZERO)
 }

@@ -41,8 +41,8 @@ use std::sync::Arc;
 use quorate_raft::{Configuration, NodeId};
 use quorate_wal::Disk;
 
+pub(crate) use self::backup::IdOrigin;
 pub use self::backup::{BackupCheck, BackupEvidence, BackupFailure, BackupQuestion, BackupReader};
-pub(crate) use self::backup::{IdOrigin, successor_among};
 pub use self::conflict::{Conflict, Hold};
 use self::empty::Empty;
 pub use self::empty::{Introduced, Recognition};

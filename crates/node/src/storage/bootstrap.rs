@@ -64,7 +64,7 @@ pub fn bootstrap_at<'a>(
     let segments = match beginning.segments {
         None => Segments::in_memory(),
         Some(sizes) => {
-            let records = snapshots.open_records(sizes, crate::contract::no_export, None)?;
+            let records = snapshots.open_records(sizes)?;
             records
                 .store()
                 .set_owner(Arc::new(Filling(Arc::downgrade(&records))));

@@ -19,8 +19,6 @@ use std::str::FromStr;
 use quorate_raft::NodeId;
 use quorate_wal::Disk;
 
-#[allow(deprecated, reason = "released names stay available")]
-pub use super::compat::{has_lost_files, used_by};
 use super::metadata::{self, MetadataFile, Verified, corrected};
 pub use super::metadata::{Corruption, ParseError};
 use super::watermark::Watermark;

@@ -22,7 +22,7 @@ use crate::contract::{is_own, without_stamp};
 /// The name of the file in the data directory.
 pub const FILE: &str = "MACHINE";
 
-/// The text of the file for `kind`, which is a [`Machine::kind`](crate::Machine::kind).
+/// The text of the file for `kind`, which is a [`Machine::kind`](crate::contract::Machine::kind).
 #[must_use]
 pub fn format(kind: &str) -> String {
     let kind = one_line(kind);

@@ -30,7 +30,6 @@ pub mod ancestry;
 pub mod archived;
 mod backlog;
 mod bootstrap;
-mod compat;
 mod damage;
 mod error;
 pub(crate) mod file_copy;
@@ -71,7 +70,6 @@ use quorate_wal::{Cut, Disk, Record, Wal};
 
 pub use backlog::Backlog;
 pub use bootstrap::{Beginning, RESTORED, StateChunks, bootstrap, bootstrap_at};
-pub use compat::remove_segments;
 pub use damage::{Damage, Remedy};
 pub use error::{StorageError, disk_full_advice};
 pub use first_use::refuse_data_store;
@@ -91,7 +89,6 @@ pub use snapshots::{Chunks, DIR as SNAPSHOTS_DIR, Incoming, Outgoing, SnapshotWr
 pub use space_manager::{Allowance, LogHold, SpaceManager, SpacePlan};
 pub use starts::{AtAddress, OldCopy, PeerStarts, Unproven, Unsaved};
 
-pub(crate) use records::Export;
 pub(crate) use recovered::newest_or_first;
 
 use crate::codec::{Incarnation, stored};

@@ -10,24 +10,15 @@
 //! `docs/internals/formats/segments.md` goes through the crashes in between.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
 use quorate_raft::EntryId;
 use quorate_segments::{Background, Hold, Load, OnDamage, Owner, Position, SegmentList, Segments, Store};
 use quorate_wal::locks::Mutex;
 
 use super::StorageError;
 use super::snapshots::Layers;
-
-/// The signature of [`Machine::export`](crate::Machine::export).
-pub(crate) type Export = fn(
-    Segments,
-    &mut dyn Iterator<Item = io::Result<Bytes>>,
-    &mut dyn FnMut(Bytes) -> io::Result<()>,
-) -> io::Result<()>;
 
 /// The segments of a node. [`Maintenance`](crate::maintenance::Maintenance) calls [`Self::write`], [`Self::reclaim`]
 /// and [`Self::scrub`] again and again.
@@ -38,9 +29,6 @@ pub(crate) type Export = fn(
 #[debug("RecordStore {{ .. }}")]
 pub struct RecordStore {
     store: Store,
-    pub(super) export: Export,
-    /// True if the machine can save only the changes since an earlier snapshot, instead of its whole state.
-    pub(super) can_save_changes: bool,
     pub(crate) layers: Mutex<Layers>,
     engine: Mutex<Engine>,
     /// The snapshot that is being made, and its engine. A received snapshot may have replaced that one since.
@@ -86,16 +74,12 @@ impl Engine {
 impl RecordStore {
     pub(super) fn new(
         store: Store,
-        export: Export,
-        change_mark: Option<u64>,
         holds: BTreeMap<EntryId, Hold>,
         layers: Layers,
     ) -> Result<Arc<Self>, StorageError> {
         let records = Arc::new(Self {
             engine: Mutex::new(Engine::start(&store, None, OnDamage::Refuse)?),
             store,
-            export,
-            can_save_changes: change_mark.is_some(),
             layers: Mutex::new(layers),
             cut: Mutex::default(),
             holds: Mutex::new(holds),

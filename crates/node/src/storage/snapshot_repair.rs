@@ -100,9 +100,7 @@ impl SnapshotRepair {
         let Some(options) = machine.segment_options() else {
             return Ok(());
         };
-        let records = self
-            .snapshots
-            .open_records(options, M::export, machine.change_mark())?;
+        let records = self.snapshots.open_records(options)?;
         let list = self
             .snapshots
             .ids()?

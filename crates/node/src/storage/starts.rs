@@ -93,7 +93,7 @@ pub enum OldCopy {
 pub enum AtAddress {
     /// No node with the peer's id answers.
     Nobody,
-    /// A node that does not report its start, as those of release 0.2.0.
+    /// A node that does not report its start.
     Unknown,
     /// A node in the start with this name.
     Start(u64),

@@ -277,8 +277,6 @@ fn claim_from(address: &str) -> Option<Claim> {
 #[test]
 fn claim_keeps_its_encoding() {
     let inquiry = Inquiry {
-        version: 1,
-        oldest_version: 1,
         address: String::new(),
         rival: Some(OLD.0),
         claimants: vec!["a:1".to_owned(), "b:1".to_owned()],

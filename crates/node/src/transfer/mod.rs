@@ -27,7 +27,6 @@
     reason = "a frame that is not expected ends the stream, whichever it is"
 )]
 
-mod compat;
 mod pipeline;
 mod receiver;
 mod search;
@@ -39,7 +38,7 @@ use std::io;
 use quorate_raft::{Configuration, Envelope, NodeId};
 use quorate_segments::Position;
 
-use crate::codec::frame::{FETCH_BYTES, VERSION};
+use crate::codec::frame::FETCH_BYTES;
 use crate::codec::{Frame, Refusal};
 use crate::storage::{Snapshots, StorageError};
 pub use receiver::{Received, Receiver, Stream};
@@ -58,12 +57,9 @@ pub enum TransferError {
     /// A frame could not be sent.
     #[error(transparent)]
     Broken(io::Error),
-    /// The snapshot that is being sent is damaged, or has a form that the peer cannot restore. The owner must have a new one made.
+    /// The snapshot that is being sent is damaged. The owner must have a new one made.
     #[error("the snapshot must be recreated before it can be sent: {0}")]
     Damaged(io::Error),
-    /// The snapshot cannot be sent in the form that the peer's release needs, and a new one would be no better.
-    #[error("the snapshot cannot be sent to a member that runs an older release: {0}")]
-    Unsendable(io::Error),
     /// The sender has sent a wrong or oversized part.
     #[error(transparent)]
     Wrong(StorageError),
@@ -101,7 +97,7 @@ pub fn carry(
     }
     let mut run = || {
         let mut frames = VecDeque::new();
-        sender.offer(VERSION, &mut queue(&mut frames))?;
+        sender.offer(&mut queue(&mut frames))?;
         while let Some(frame) = frames.pop_front() {
             match receiver.on_frame(stream, frame)? {
                 Received::Waiting => {}

@@ -1,7 +1,6 @@
 //! The sending end of a transfer. It keeps the snapshot's file for as long as it lives.
 //!
-//! A *listed* snapshot names segment files instead of containing their records. A peer whose release knows no lists
-//! gets an *export* of it: chunks that hold the whole state.
+//! A *listed* snapshot names segment files instead of containing their records.
 
 use std::io;
 use std::time::Duration;
@@ -11,10 +10,9 @@ use quorate_raft::{
     Configuration, EntryId, Envelope, GroupId, Index, MemberKind, Message, NodeId, SendSnapshot,
 };
 
-use super::compat::Exported;
 use super::pipeline::Pipeline;
 use super::{TransferError, unexpected};
-use crate::codec::frame::{CHANGES_SINCE, LISTS_SINCE, LOSSES_SINCE, SnapshotOffer};
+use crate::codec::frame::SnapshotOffer;
 use crate::codec::{Fetch, Frame, Refusal};
 use crate::storage::{Outgoing, Snapshots};
 use crate::tuning::{FIRST_TRANSFER_PAUSE, MOST_BROKEN_STREAMS};
@@ -30,10 +28,6 @@ pub struct Sender {
     offer: SnapshotOffer,
     /// False for a witness, which only needs the members and the position in the log.
     has_data: bool,
-    /// The form in which the snapshot is offered on the present stream.
-    form: Form,
-    /// Set once the snapshot was exported for a peer that knows no lists.
-    exported: Option<Exported>,
     /// The number of records that were sent as lost.
     lost: usize,
     /// The number of streams that have broken.
@@ -41,20 +35,11 @@ pub struct Sender {
     pipeline: Pipeline,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
-    Whole,
-    Export,
-    Listed { takes_losses: bool },
-}
-
 /// What the owner of a [`Sender`] does after it has sent the frames of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
     /// It waits for the peer's next frame.
     Waiting,
-    /// It opens another stream and offers again, because preparing took longer than a peer waits.
-    Prepared,
     /// Nothing: the peer has the whole snapshot durably.
     Delivered,
 }
@@ -84,8 +69,6 @@ impl Sender {
             },
             outgoing,
             has_data,
-            form: Form::Whole,
-            exported: None,
             lost: 0,
             failures: 0,
             pipeline: Pipeline::default(),
@@ -147,32 +130,17 @@ impl Sender {
         self.lost
     }
 
-    /// Begins on a new stream, whose ends have agreed on `version` of the protocol.
+    /// Begins on a new stream.
     ///
     /// # Errors
-    /// If the snapshot cannot be read, or `out` fails.
-    pub fn offer(&mut self, version: u32, out: Out<'_>) -> Result<Sent, TransferError> {
+    /// If `out` fails.
+    pub fn offer(&mut self, out: Out<'_>) -> Result<Sent, TransferError> {
         self.pipeline = Pipeline::default();
         let offer = self.offer.clone();
-        let frame = if !self.has_data || !self.outgoing.is_listed() {
-            self.form = Form::Whole;
-            Frame::SnapshotOffer(offer)
-        } else if (LISTS_SINCE..CHANGES_SINCE).contains(&version) && self.outgoing.has_changes() {
-            let why = "the receiving member's release does not support incremental snapshots";
-            return Err(TransferError::Damaged(io::Error::new(
-                io::ErrorKind::Unsupported,
-                why,
-            )));
-        } else if version >= LISTS_SINCE {
-            let takes_losses = version >= LOSSES_SINCE;
-            self.form = Form::Listed { takes_losses };
+        let frame = if self.is_listed() {
             Frame::ListOffer(offer)
-        } else if let Some(exported) = &self.exported {
-            self.form = Form::Export;
-            Frame::SnapshotOffer(exported.offer(offer))
         } else {
-            self.exported = Some(Exported::count(&self.outgoing)?);
-            return Ok(Sent::Prepared);
+            Frame::SnapshotOffer(offer)
         };
         out(frame).map_err(TransferError::Broken)?;
         Ok(Sent::Waiting)
@@ -183,23 +151,16 @@ impl Sender {
     /// # Errors
     /// If the peer refuses or breaks the protocol, the snapshot cannot be read, or `out` fails.
     pub fn on_frame(&mut self, frame: Frame, budget: usize, out: Out<'_>) -> Result<Sent, TransferError> {
-        match (frame, self.form) {
+        match frame {
             // Even as the first answer: the peer may have the snapshot from an earlier leader.
-            (Frame::SnapshotDone, _) => return Ok(Sent::Delivered),
-            (Frame::SnapshotResume { next }, Form::Whole) => self.send_chunks(next, out)?,
-            (Frame::SnapshotResume { next }, Form::Export) => {
-                let exported = self
-                    .exported
-                    .as_ref()
-                    .expect("an export is counted before it is offered");
-                exported.send(&self.outgoing, next, out)?;
-            }
-            (Frame::Fetch(fetch), Form::Listed { .. }) => {
+            Frame::SnapshotDone => return Ok(Sent::Delivered),
+            Frame::SnapshotResume { next } if !self.is_listed() => self.send_chunks(next, out)?,
+            Frame::Fetch(fetch) if self.is_listed() => {
                 if let Some(fetch) = self.pipeline.on_request(fetch)? {
                     self.answer(&fetch, budget, out)?;
                 }
             }
-            (other, _) => return Err(unexpected(other)),
+            other => return Err(unexpected(other)),
         }
         Ok(Sent::Waiting)
     }
@@ -224,12 +185,13 @@ impl Sender {
     /// pause after which another one is to be tried, or `None` if the transfer has failed.
     pub fn tries_again(&mut self, error: Option<&TransferError>) -> Option<Duration> {
         self.failures += 1;
-        let is_final = matches!(
-            error,
-            Some(TransferError::Damaged(_) | TransferError::Unsendable(_))
-        );
+        let is_final = matches!(error, Some(TransferError::Damaged(_)));
         (!is_final && self.failures < MOST_BROKEN_STREAMS)
             .then(|| FIRST_TRANSFER_PAUSE * (1 << (self.failures - 1)))
+    }
+
+    fn is_listed(&self) -> bool {
+        self.has_data && self.outgoing.is_listed()
     }
 
     fn send_chunks(&self, first: u32, out: Out<'_>) -> Result<(), TransferError> {
@@ -241,20 +203,14 @@ impl Sender {
     }
 
     fn answer(&mut self, fetch: &Fetch, budget: usize, out: Out<'_>) -> Result<(), TransferError> {
-        let parts = self.read_parts(fetch, budget.min(self.pipeline.budget()))?;
+        let budget = budget.min(self.pipeline.budget());
+        let parts = self
+            .outgoing
+            .answer(fetch, budget, &mut self.lost)
+            .map_err(TransferError::Damaged)?;
         let bytes = parts.iter().map(Bytes::len).sum();
         let predicted = self.outgoing.next_request(fetch, &parts);
         self.pipeline.on_answer(bytes, predicted);
         out(Frame::Fetched(parts)).map_err(TransferError::Broken)
-    }
-
-    fn read_parts(&mut self, fetch: &Fetch, budget: usize) -> Result<Vec<Bytes>, TransferError> {
-        if matches!(self.form, Form::Listed { takes_losses: true }) {
-            let parts = self.outgoing.answer_despite_losses(fetch, budget, &mut self.lost);
-            return parts.map_err(TransferError::Damaged);
-        }
-        self.outgoing
-            .answer(fetch, budget)
-            .map_err(|error| self.outgoing.unreadable(error))
     }
 }

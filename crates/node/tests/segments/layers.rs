@@ -1,12 +1,9 @@
 //! Snapshots that have only their changes, and share the rest.
 
-use quorate_node::codec::frame;
 use quorate_node::saver::Saver;
-use quorate_node::transfer::TransferError;
 use quorate_raft::Index;
 
 use super::shelf::Saving;
-use super::transfer::Line;
 use super::*;
 use crate::golden::{self, hex, unhex};
 
@@ -153,28 +150,6 @@ fn a_running_member_finds_a_damaged_layer_and_saves_its_state_anew() {
         member.snapshot().unwrap();
         assert!(!wants_snapshot());
         assert_eq!(member.restart().segments().last().main, 1010);
-    }
-}
-
-#[test]
-fn an_older_release_is_offered_no_changes_even_by_a_member_that_has_received_them() {
-    let (sender, mut member) = (with(&[990, 1000, 1010]), with(&[]));
-    member.receive(&sender, ALL).unwrap();
-    assert_eq!(member.segments().last().main, 1010);
-    for mut member in [sender, member] {
-        let offer =
-            |member: &Member, version| Line::try_offer(&member.snapshots, (1, 1), 1, version).map(drop);
-        offer(&member, frame::VERSION).unwrap();
-        assert!(matches!(
-            offer(&member, frame::LISTS_SINCE),
-            Err(TransferError::Damaged(_))
-        ));
-        let step = member.applier.replace_snapshot(member.applier.applied()).unwrap();
-        assert!(member.save(step.unwrap(), Duration::ZERO, |_| Ok(())).unwrap());
-        // The leader may have made another snapshot by the time it tries again.
-        grow(&mut member, 1020).unwrap();
-        offer(&member, frame::LISTS_SINCE).unwrap();
-        assert_eq!(layers(&member), [""; 0]);
     }
 }
 

@@ -4,15 +4,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_node::apply::{Applier, ApplyTask, Respond};
+use quorate_node::apply::{Applier, ApplyTask, Respond, SnapshotPolicy};
 use quorate_node::codec::Fetch;
+use quorate_node::contract::Machine;
 use quorate_node::maintenance::{Maintenance, RecordRepair};
 use quorate_node::saver::{SaveStep, Saver, SaverOutput};
-use quorate_node::segments::{Load, Owner, Segments, Wanted};
 use quorate_node::storage::{RecordStore, Snapshots};
 use quorate_node::tuning::{PACE, Pace};
-use quorate_node::{Machine, SnapshotPolicy};
 use quorate_raft::{Configuration, Entry, EntryId, NodeId, Payload, SnapshotMeta, Term};
+use quorate_segments::{Load, Owner, Segments, Wanted};
 use quorate_wal::{Disk, MemDisk};
 
 use super::shelf::{Saving, Shelf, shelf};
@@ -182,7 +182,7 @@ impl Member {
                 })?;
                 return Ok(bytes);
             };
-            let parts = outgoing.answer(&fetch, 2000)?;
+            let parts = outgoing.answer(&fetch, 2000, &mut 0)?;
             bytes += if let Fetch::Records(_) = fetch {
                 parts[1].len()
             } else {

@@ -6,17 +6,15 @@ mod shelf;
 mod transfer;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use member::{Member, Outcome};
 use proptest::prelude::*;
 use quorate_node::codec::Fetch;
 use quorate_node::maintenance::Maintenance;
-use quorate_node::segments::Load;
-use quorate_node::storage::remove_segments;
 use quorate_node::tuning::{PACE, Pace, SNAPSHOT_RETRY_LATEST};
 use quorate_raft::GroupId;
+use quorate_segments::{Load, Position};
 use quorate_wal::{Disk, DiskOp, MemDisk, OpenMode};
 use shelf::{Shelf, at, numbers};
 
@@ -123,33 +121,22 @@ fn a_crash_during_a_transfer_leaves_the_old_state_or_the_new() {
 }
 
 #[test]
-#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
-fn a_crash_on_the_way_back_to_an_old_release_loses_nothing() {
-    let go_back = |member: &mut Member| {
-        let disk: Arc<dyn Disk> = Arc::new(member.disk.clone());
-        disk.create_dir(Path::new("wal"))?;
-        assert!(remove_segments::<Shelf>(&disk, GroupId(0))?);
-        assert!(!remove_segments::<Shelf>(&disk, GroupId(0))?);
-        Ok(())
-    };
-    crash_everywhere(go_back);
-    let mut member = Member::with(&HISTORY);
-    go_back(&mut member).unwrap();
-    assert_eq!(
-        (member.files().len(), member.snapshots.ids().unwrap().len()),
-        (0, 1)
-    );
-    let member = member.restart();
-    assert_eq!(numbers(&member.segments()), after(4));
-    assert!(member.applier.snapshot_due());
-}
-
-#[test]
 fn an_idle_member_removes_an_older_snapshot_that_contains_all_records() {
     let member = Member::with(&HISTORY[..1]);
-    let disk: Arc<dyn Disk> = Arc::new(member.disk.clone());
-    disk.create_dir(Path::new("wal")).unwrap();
-    assert!(remove_segments::<Shelf>(&disk, GroupId(0)).unwrap());
+    // Release 0.1.0 had no segments, and wrote the records into the snapshot.
+    let meta = member.snapshots.newest().unwrap().unwrap();
+    let chunks = member.snapshots.read(meta.id).unwrap().map(Result::unwrap);
+    let segments = member.segments();
+    let records = segments
+        .from(Position::START)
+        .unwrap()
+        .map(|(_, read)| read.unwrap());
+    let member = Member::with(&[]);
+    let mut writer = member.snapshots.create(&meta).unwrap();
+    for chunk in chunks.chain(records) {
+        writer.write_chunk(&chunk).unwrap();
+    }
+    writer.finish().unwrap();
 
     let mut member = member.restart();
     member.apply(HISTORY[2]).unwrap();
@@ -254,11 +241,11 @@ fn wrong_records_are_the_fault_of_the_sender() {
         let mut incoming = member.snapshots.receive(&meta, outgoing.chunks()).unwrap();
         while let Some(fetch @ Fetch::Chunks { .. }) = incoming.wanted() {
             incoming
-                .take(&fetch, &outgoing.answer(&fetch, 10).unwrap())
+                .take(&fetch, &outgoing.answer(&fetch, 10, &mut 0).unwrap())
                 .unwrap();
         }
         let fetch = incoming.wanted().unwrap();
-        let mut parts = outgoing.answer(&fetch, 2000).unwrap();
+        let mut parts = outgoing.answer(&fetch, 2000, &mut 0).unwrap();
         match case {
             0 => parts.clear(),
             1 => parts[1].clear(),
@@ -310,9 +297,13 @@ fn a_lost_file_is_refused_alone_and_fetched_among_others() {
 fn a_sender_passes_on_no_damage() {
     let (sender, peer) = (Member::with(&HISTORY[..1]).restart(), Member::with(&HISTORY[..1]));
     sender.disk.flip(&sender.files()[0], 100, 1).unwrap();
-    let mut member = Member::open(MemDisk::new(), 3).unwrap();
-    assert!(member.receive(&sender, ALL).is_err());
+    let mut early = Member::open(MemDisk::new(), 3).unwrap();
+    early.receive(&sender, ALL).unwrap();
+    assert!(!early.records.store().repair());
+    assert_eq!(early.segments().lost().len(), 1, "the record is marked as lost");
+
     sender.repair_from(&peer);
+    let mut member = Member::open(MemDisk::new(), 3).unwrap();
     member.receive(&sender, ALL).unwrap();
     assert_eq!(numbers(&member.restart().segments()), after(1));
 }

@@ -3,10 +3,9 @@
 use std::io;
 
 use bytes::{Buf, Bytes};
-use quorate_node::Machine;
-use quorate_node::machine::{ApplyError, EncodeError, RestoreError, SnapshotError};
-use quorate_node::segments::{Options, Position, Segments};
+use quorate_node::contract::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 use quorate_raft::EntryId;
+use quorate_segments::{Options, Position, Segments};
 
 /// A command `(number, kept)` appends the records up to `number`, and removes those before it that are no multiples
 /// of `kept`. To repeat it changes nothing. If `kept` is 0, it only reads the record `number`. A query returns the segments.
@@ -151,17 +150,5 @@ impl Machine for Shelf {
 
     fn attach(&mut self, segments: Segments) {
         self.0 = segments;
-    }
-
-    fn export(
-        segments: Segments,
-        chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
-        out: &mut dyn FnMut(Bytes) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let records = segments
-            .from(Position::START)
-            .unwrap()
-            .map(|(_, read)| read.map_err(io::Error::other));
-        chunks.chain(records).try_for_each(|chunk| out(chunk?))
     }
 }

@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_node::apply::{ApplyTask, Respond};
-use quorate_node::codec::{Frame, frame};
-use quorate_node::transfer::{Received, Receiver, Sender, Sent, Stream, TransferError};
-use quorate_node::{Machine, storage::Snapshots};
+use quorate_node::codec::Frame;
+use quorate_node::contract::Machine;
+use quorate_node::storage::Snapshots;
+use quorate_node::transfer::{Received, Receiver, Sender, Stream, TransferError};
 use quorate_raft::{
     Entry, EntryId, Envelope, Index, MemberKind, Message, NodeId, Payload, SendSnapshot, Term,
 };
@@ -16,7 +17,7 @@ use super::*;
 const RECEIVER: NodeId = NodeId(3);
 
 /// One stream from a sender, and the frames that are on their way to the receiver.
-pub(super) struct Line {
+struct Line {
     sender: Sender,
     stream: Stream,
     frames: VecDeque<Frame>,
@@ -25,16 +26,7 @@ pub(super) struct Line {
 
 impl Line {
     /// The leader `from` of `term` offers its newest snapshot on the stream `number`.
-    fn offer(snapshots: &Snapshots, leader: (u64, u64), number: u64, version: u32) -> Self {
-        Self::try_offer(snapshots, leader, number, version).unwrap()
-    }
-
-    pub(super) fn try_offer(
-        snapshots: &Snapshots,
-        (from, term): (u64, u64),
-        number: u64,
-        version: u32,
-    ) -> Result<Self, TransferError> {
+    fn offer(snapshots: &Snapshots, (from, term): (u64, u64), number: u64) -> Self {
         let (meta, peer) = (snapshots.newest().unwrap().unwrap(), NodeId(from));
         let announcement = Envelope {
             group: GroupId(1),
@@ -51,19 +43,19 @@ impl Line {
         };
         let mut sender = Sender::open(snapshots, &request, 7).unwrap();
         let mut frames = VecDeque::new();
-        while sender.offer(version, &mut queue(&mut frames))? == Sent::Prepared {}
+        sender.offer(&mut queue(&mut frames)).unwrap();
         let requested = None;
         let stream = Stream {
             number,
             peer,
             requested,
         };
-        Ok(Self {
+        Self {
             sender,
             stream,
             frames,
             is_pipelined: true,
-        })
+        }
     }
 
     /// Carries one frame to the receiver, and its request back.
@@ -126,20 +118,18 @@ fn restore(member: &mut Member) {
 #[test]
 fn a_transfer_is_resumed_by_its_sender_even_if_the_old_stream_is_not_closed() {
     let sender = Member::with(&HISTORY);
-    for version in [2, frame::VERSION] {
-        let whole = Line::offer(&sender.snapshots, (1, 1), 1, version)
-            .finish(&mut empty().1)
-            .unwrap();
-        let (mut member, mut receiver) = empty();
-        let mut dead = Line::offer(&sender.snapshots, (1, 1), 1, version);
-        (0..5).for_each(|_| drop(dead.step(&mut receiver).unwrap()));
-        let mut next = Line::offer(&sender.snapshots, (1, 1), 2, version);
-        next.step(&mut receiver).unwrap();
-        assert!(dead.step(&mut receiver).is_err());
-        assert_eq!(next.finish(&mut receiver).unwrap(), whole - 5);
-        restore(&mut member);
-        assert_eq!(numbers(&member.segments()), after(4));
-    }
+    let whole = Line::offer(&sender.snapshots, (1, 1), 1)
+        .finish(&mut empty().1)
+        .unwrap();
+    let (mut member, mut receiver) = empty();
+    let mut dead = Line::offer(&sender.snapshots, (1, 1), 1);
+    (0..5).for_each(|_| drop(dead.step(&mut receiver).unwrap()));
+    let mut next = Line::offer(&sender.snapshots, (1, 1), 2);
+    next.step(&mut receiver).unwrap();
+    assert!(dead.step(&mut receiver).is_err());
+    assert_eq!(next.finish(&mut receiver).unwrap(), whole - 5);
+    restore(&mut member);
+    assert_eq!(numbers(&member.segments()), after(4));
 }
 
 /// Transfers a snapshot to two equal members, with and without pipelining, and checks that they get the same frames.
@@ -147,7 +137,7 @@ fn a_transfer_is_resumed_by_its_sender_even_if_the_old_stream_is_not_closed() {
 fn check_pipelining(sender: &Member, member: impl Fn() -> Member) -> Vec<usize> {
     let [sequential, pipelined] = [false, true].map(|is_pipelined| {
         let member = member();
-        let mut line = Line::offer(&sender.snapshots, (1, 1), 1, frame::VERSION);
+        let mut line = Line::offer(&sender.snapshots, (1, 1), 1);
         line.is_pipelined = is_pipelined;
         line.round_trips(&mut Receiver::new(RECEIVER, member.snapshots.clone()))
     });
@@ -195,7 +185,7 @@ fn pipelining_changes_no_frame_if_records_are_removed_or_lost() {
 #[test]
 fn sender_resumes_after_losing_the_answers_in_flight() {
     let sender = Member::with(&HISTORY);
-    let offer = || Line::offer(&sender.snapshots, (1, 1), 1, frame::VERSION);
+    let offer = || Line::offer(&sender.snapshots, (1, 1), 1);
     let total = offer().finish(&mut empty().1).unwrap();
     for delivered in 1..total {
         let (mut member, mut receiver) = empty();
@@ -206,9 +196,7 @@ fn sender_resumes_after_losing_the_answers_in_flight() {
 
         line.frames.clear();
         line.stream.number += 1;
-        line.sender
-            .offer(frame::VERSION, &mut queue(&mut line.frames))
-            .unwrap();
+        line.sender.offer(&mut queue(&mut line.frames)).unwrap();
         // Only the offer is delivered twice.
         assert_eq!(delivered + line.finish(&mut receiver).unwrap(), total + 1);
         restore(&mut member);
@@ -220,7 +208,7 @@ fn sender_resumes_after_losing_the_answers_in_flight() {
 fn request_that_contradicts_an_answer_in_flight_ends_the_stream() {
     let sender = Member::with(&HISTORY);
     let (_member, mut receiver) = empty();
-    let mut line = Line::offer(&sender.snapshots, (1, 1), 1, frame::VERSION);
+    let mut line = Line::offer(&sender.snapshots, (1, 1), 1);
     let Received::Ask(request) = line.step(&mut receiver).unwrap() else {
         panic!("the offer was not accepted");
     };
@@ -235,14 +223,14 @@ fn request_that_contradicts_an_answer_in_flight_ends_the_stream() {
 fn a_later_leader_replaces_an_earlier_transfer_and_restarts_it() {
     let sender = Member::with(&HISTORY);
     let (_member, mut receiver) = empty();
-    let mut earlier = Line::offer(&sender.snapshots, (1, 1), 1, 2);
+    let mut earlier = Line::offer(&sender.snapshots, (1, 1), 1);
     (0..5).for_each(|_| drop(earlier.step(&mut receiver).unwrap()));
-    let mut later = Line::offer(&sender.snapshots, (2, 2), 2, 2);
+    let mut later = Line::offer(&sender.snapshots, (2, 2), 2);
     assert_eq!(
         later.step(&mut receiver).unwrap(),
-        Received::Ask(Frame::SnapshotResume { next: 0 })
+        Received::Ask(Frame::Fetch(Fetch::Chunks { first: 0 }))
     );
-    let refused = Line::offer(&sender.snapshots, (1, 1), 3, 2).step(&mut receiver);
+    let refused = Line::offer(&sender.snapshots, (1, 1), 3).step(&mut receiver);
     assert!(matches!(refused, Ok(Received::Refuse(_))), "{refused:?}");
     later.finish(&mut receiver).unwrap();
 }
@@ -261,24 +249,22 @@ fn leader_of_new_member(commands: &[(u64, u64)]) -> Snapshots {
 fn new_member_finishes_the_former_leaders_snapshot_and_installs_it_under_the_next() {
     let former = leader_of_new_member(&HISTORY[..3]);
     let next = leader_of_new_member(&HISTORY);
-    for version in [2, frame::VERSION] {
-        let (_member, mut receiver) = empty();
-        let offer = |receiver: &mut Receiver| Line::offer(&next, (2, 2), 2, version).step(receiver).unwrap();
-        let mut line = Line::offer(&former, (1, 1), 1, version);
-        while !matches!(line.step(&mut receiver).unwrap(), Received::Complete(_)) {
-            assert!(matches!(offer(&mut receiver), Received::Refuse(_)));
-        }
-        let Received::Complete(announcement) = offer(&mut receiver) else {
-            panic!("the finished snapshot is not used");
-        };
-        assert_eq!((announcement.from, announcement.term), (NodeId(2), Term(2)));
-        assert_eq!(
-            announcement.message,
-            Message::InstallSnapshot(former.newest().unwrap().unwrap())
-        );
-        // The leader offers again if its log does not reach back to that snapshot.
-        assert!(matches!(offer(&mut receiver), Received::Ask(_)));
+    let (_member, mut receiver) = empty();
+    let offer = |receiver: &mut Receiver| Line::offer(&next, (2, 2), 2).step(receiver).unwrap();
+    let mut line = Line::offer(&former, (1, 1), 1);
+    while !matches!(line.step(&mut receiver).unwrap(), Received::Complete(_)) {
+        assert!(matches!(offer(&mut receiver), Received::Refuse(_)));
     }
+    let Received::Complete(announcement) = offer(&mut receiver) else {
+        panic!("the finished snapshot is not used");
+    };
+    assert_eq!((announcement.from, announcement.term), (NodeId(2), Term(2)));
+    assert_eq!(
+        announcement.message,
+        Message::InstallSnapshot(former.newest().unwrap().unwrap())
+    );
+    // The leader offers again if its log does not reach back to that snapshot.
+    assert!(matches!(offer(&mut receiver), Received::Ask(_)));
 }
 
 #[test]
@@ -286,12 +272,12 @@ fn new_member_switches_to_the_next_leader_if_the_former_one_stalls_or_disconnect
     let snapshots = leader_of_new_member(&HISTORY);
     for (is_closed, most_offers) in [(true, 1), (false, 200)] {
         let (_member, mut receiver) = empty();
-        let mut line = Line::offer(&snapshots, (1, 1), 1, frame::VERSION);
+        let mut line = Line::offer(&snapshots, (1, 1), 1);
         line.step(&mut receiver).unwrap();
         if is_closed {
             receiver.on_closed(line.stream);
         }
-        let mut offer = || Line::offer(&snapshots, (2, 2), 2, frame::VERSION).step(&mut receiver);
+        let mut offer = || Line::offer(&snapshots, (2, 2), 2).step(&mut receiver);
         assert!((0..most_offers).any(|_| matches!(offer(), Ok(Received::Ask(_)))));
     }
 }
@@ -299,7 +285,7 @@ fn new_member_switches_to_the_next_leader_if_the_former_one_stalls_or_disconnect
 #[test]
 fn a_broken_transfer_that_nobody_resumes_is_removed() {
     let (sender, (member, mut receiver)) = (Member::with(&HISTORY), empty());
-    let mut line = Line::offer(&sender.snapshots, (1, 1), 1, 2);
+    let mut line = Line::offer(&sender.snapshots, (1, 1), 1);
     line.step(&mut receiver).unwrap();
     let files = |receiver: &mut Receiver| {
         receiver.expire().unwrap();
@@ -320,12 +306,7 @@ fn damaged() -> Member {
 #[test]
 fn a_record_that_no_member_has_travels_as_lost_and_is_repaired_when_it_turns_up() {
     let (sender, (mut member, mut receiver)) = (damaged(), empty());
-    let old = Line::offer(&sender.snapshots, (1, 1), 1, 3).finish(&mut receiver);
-    assert!(
-        matches!(old, Err(TransferError::Unsendable(_))),
-        "no new snapshot is asked for: {old:?}"
-    );
-    let mut line = Line::offer(&sender.snapshots, (1, 1), 2, frame::VERSION);
+    let mut line = Line::offer(&sender.snapshots, (1, 1), 2);
     line.finish(&mut receiver).unwrap();
     assert_eq!(line.sender.lost_records(), 1);
     restore(&mut member);
@@ -377,9 +358,7 @@ fn a_command_that_needs_a_lost_record_is_passed_with_the_snapshot_of_another_mem
     member.snapshots.set_fetcher(Box::new(move |least| {
         assert_eq!(least, Index(2));
         let mut receiver = Receiver::new(RECEIVER, snapshots.clone());
-        Line::offer(&healthy, (1, 1), 1, frame::VERSION)
-            .finish(&mut receiver)
-            .is_ok()
+        Line::offer(&healthy, (1, 1), 1).finish(&mut receiver).is_ok()
     }));
     let (answer, answers) = std::sync::mpsc::channel();
     for (index, command) in (2..).zip(&commands[1..]) {

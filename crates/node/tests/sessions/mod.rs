@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_node::machine::{Machine, RestoreError};
-use quorate_node::sessions::command::{CommandError, Moment};
-use quorate_node::sessions::table::{MAX_STEP, Usage};
-use quorate_node::sessions::{Command, Refusal, Reply, Seq, SessionId, SessionLimits, TimeToLive};
-use quorate_node::{Sessions, Typed};
+use quorate_node::application::Typed;
+use quorate_node::application::sessions::command::{CommandError, Moment};
+use quorate_node::application::sessions::table::{MAX_STEP, Usage};
+use quorate_node::application::sessions::{
+    Command, Refusal, Reply, Seq, SessionId, SessionLimits, Sessions, TimeToLive,
+};
+use quorate_node::contract::{Machine, RestoreError};
 use quorate_raft::{EntryId, Index, Term};
 
 mod subject;

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_node::machine::Machine;
-use quorate_node::sessions::table::{MAX_STEP, Usage};
-use quorate_node::sessions::{Command, Reply, Seq, SessionId, SessionLimits, TimeToLive};
-use quorate_node::{Sessions, StateMachine, Typed};
+use quorate_node::application::sessions::table::{MAX_STEP, Usage};
+use quorate_node::application::sessions::{
+    Command, Reply, Seq, SessionId, SessionLimits, Sessions, TimeToLive,
+};
+use quorate_node::application::{StateMachine, Typed};
+use quorate_node::contract::Machine;
 use quorate_raft::{EntryId, Index, Term};
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
-use quorate_node::sessions::command::Moment;
-use quorate_node::sessions::{Command, Refusal, Reply, Seq, SessionId, SessionLimits, TimeToLive};
+use quorate_node::application::sessions::command::Moment;
+use quorate_node::application::sessions::{
+    Command, Refusal, Reply, Seq, SessionId, SessionLimits, TimeToLive,
+};
 
 use super::subject::{Order, Receipt, Subject, keep_alive, large_order, open, order, request};
 

@@ -7,7 +7,9 @@ use crate::cluster_file::{ClusterFile, client_port, join_address};
 use anyhow::Context;
 use quorate::config::Start;
 use quorate::managed::Managed;
-use quorate::{Config, Index, Machine, MemberKind, Replica, Stopped};
+use quorate::members::MemberKind;
+use quorate::raft::Index;
+use quorate::{Config, Machine, Replica, Stopped};
 use std::pin::pin;
 use std::sync::Arc;
 

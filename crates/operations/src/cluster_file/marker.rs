@@ -151,7 +151,7 @@ impl Markers {
         if Marker::read(path).is_ok_and(|found| found.as_ref() == Some(&marker)) {
             return Ok(());
         }
-        Ok(quorate_tls::replace_private_file(path, &marker.to_text())?)
+        Ok(quorate_tls::replace_private_file(path, marker.to_text())?)
     }
 }
 
@@ -186,10 +186,10 @@ impl Marker {
             text.lines()
                 .find_map(|line| line.strip_prefix(key)?.strip_prefix(" = "))
         };
-        let (host, port) = value("peer-url")?.strip_prefix("https://")?.rsplit_once(':')?;
+        let (host, port) = quorate::split_address(value("peer-url")?.strip_prefix("https://")?)?;
         let peer = PeerAddress {
-            host: Some(host.trim_matches(['[', ']']).to_owned()).filter(|host| !host.is_empty())?,
-            port: port.parse().ok()?,
+            host: Some(host.to_owned()).filter(|host| !host.is_empty())?,
+            port,
         };
         Some(Self {
             stage: value("stage")?.parse().ok()?,

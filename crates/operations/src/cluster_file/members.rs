@@ -1,8 +1,8 @@
 //! The `[members]` section: a members file in which the peer port is optional and determines the client port.
 
 use super::parse_host;
-use quorate::MemberKind;
 use quorate::managed::{Site, Wanted, WantedError, WantedMember};
+use quorate::members::MemberKind;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -124,14 +124,11 @@ pub fn is_loopback_host(host: &str) -> bool {
 
 impl From<&WantedMember> for ListedMember {
     fn from(member: &WantedMember) -> Self {
-        let (host, port) = member
-            .address
-            .rsplit_once(':')
-            .expect("a parsed address has a port");
+        let (host, peer_port) = quorate::split_address(&member.address).expect("a parsed address has a port");
         Self {
             name: member.name.clone(),
-            host: host.trim_matches(['[', ']']).to_owned(),
-            peer_port: port.parse().expect("a parsed address has a valid port"),
+            host: host.to_owned(),
+            peer_port,
             is_witness: member.kind == MemberKind::Witness,
             site: member.site,
         }

@@ -47,9 +47,6 @@ pub struct ClusterFile {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClusterFileError {
-    /// The file is neither UTF-8 nor UTF-16.
-    #[error("it is not a text file; use the cluster.conf that `quorate init` wrote")]
-    NotText,
     /// The secret is missing or corrupt.
     #[error(transparent)]
     Secret(#[from] SecretError),
@@ -128,7 +125,7 @@ impl ClusterFile {
     /// # Errors
     /// Fails if any part of the file is invalid.
     pub fn parse(bytes: &[u8]) -> Result<Self, ClusterFileError> {
-        let text = syntax::decode(bytes).ok_or(ClusterFileError::NotText)?;
+        let text = quorate_tls::decode_text(bytes);
         let (before, secret, after) = ClusterSecret::split(&text)?;
         if after.lines().any(|line| !without_comment(line).is_empty()) {
             return Err(ClusterFileError::TextAfterSecret);
@@ -159,8 +156,7 @@ impl ClusterFile {
     /// Returns the text of the file, including the secret.
     #[must_use]
     pub fn to_text(&self) -> String {
-        let mut lines: Vec<String> = self.members().iter().map(ToString::to_string).collect();
-        lines.extend(self.wanted.recovery().map(ToString::to_string));
+        let lines: Vec<String> = self.members().iter().map(ToString::to_string).collect();
         let access = match self.external_tls {
             None => "has full access to the cluster and can decrypt its backups",
             Some(_) => "can decrypt the cluster's backups",

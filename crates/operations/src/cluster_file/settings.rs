@@ -104,7 +104,7 @@ impl Settings {
         Ok((settings, tls))
     }
 
-    /// Omits the keys that do not apply, so that release 0.2.2 can read a file without external TLS.
+    /// Omits the keys that do not apply.
     pub(super) fn to_text(&self, tls: Option<ExternalTls>) -> String {
         let mut text = format!("{FORMAT} = {VERSION}\n");
         for (key, value) in self.entries() {

@@ -2,15 +2,6 @@
 
 use super::SettingError;
 
-/// Decodes a file. A byte in a legacy encoding becomes U+FFFD, because a guess could change a path or a name.
-pub fn decode(bytes: &[u8]) -> Option<String> {
-    let is_utf16_or_binary = bytes.contains(&0);
-    if is_utf16_or_binary {
-        return quorate_tls::decode_text(bytes);
-    }
-    Some(String::from_utf8_lossy(bytes).into_owned())
-}
-
 /// Removes the comment and the surrounding space. A comment never starts inside a word, which may be a path.
 pub fn without_comment(line: &str) -> &str {
     let mut candidates = line

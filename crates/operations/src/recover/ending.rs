@@ -145,7 +145,7 @@ impl Ending {
                        later time than it did then.";
         let (purpose, command) = match survey.interrupted() {
             Some(interrupted) => completion(&interrupted, survey, &options.invocation),
-            // Members of release 0.2.2 record no request.
+            // A fence in format 1 has no request.
             None => (
                 "To keep the original target, use the timestamp that the first command printed".to_owned(),
                 options.command_with("--time TIMESTAMP"),

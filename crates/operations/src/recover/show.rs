@@ -350,7 +350,7 @@ pub(super) fn warnings(plan: &Plan, survey: &Survey, setup: MemberSetup) -> Vec<
         let stores_data = survey
             .peers
             .get(name)
-            .is_some_and(|peer| peer.kind != quorate::MemberKind::Witness);
+            .is_some_and(|peer| peer.kind != quorate::members::MemberKind::Witness);
         let free = survey.reports.get(name).and_then(|report| report.free_bytes);
         if let Some(free) = free.filter(|free| stores_data && *free < required) {
             lines.push(format!(

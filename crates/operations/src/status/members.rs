@@ -67,11 +67,7 @@ fn is_expected(evidence: &Evidence, name: &str) -> bool {
 /// Returns the reason why the survey could not reach a member, unless that is only its release.
 pub(super) fn unreachable_reason<'a>(evidence: &'a Evidence, name: &str) -> Option<&'a str> {
     let id = SourceId::Member(name.to_owned(), Slot::Current);
-    let found = evidence
-        .survey
-        .unreachable
-        .iter()
-        .find(|source| source.id == id && !source.is_older_release);
+    let found = evidence.survey.unreachable.iter().find(|source| source.id == id);
     found.map(|source| source.reason.as_str())
 }
 

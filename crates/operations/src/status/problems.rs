@@ -3,9 +3,9 @@
 use super::evidence::{BackupFailure, Evidence};
 use super::members::{self, Member};
 use crate::recover::next_commands;
-use quorate::MemberKind;
 use quorate::health::view::View;
 use quorate::health::{Cause, Effect, diagnose};
+use quorate::members::MemberKind;
 use quorate::recovery::{Intent, PlanError, SourceId, Survey, plan};
 use serde::Serialize;
 

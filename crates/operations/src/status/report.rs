@@ -198,14 +198,8 @@ fn accepts_writes(evidence: &Evidence) -> Option<bool> {
         return None;
     }
 
-    let has_older_member = evidence
-        .survey
-        .unreachable
-        .iter()
-        .any(|source| source.is_older_release);
     // If not even the local member answers, the fault may be this command's, such as an expired certificate.
-    let could_ask_peers =
-        evidence.local.is_some() && !evidence.survey.reports.is_empty() && !has_older_member;
+    let could_ask_peers = evidence.local.is_some() && !evidence.survey.reports.is_empty();
     (could_ask_peers || !evidence.views.is_empty()).then(|| evidence.views.iter().any(View::accepts_writes))
 }
 
@@ -230,17 +224,6 @@ fn notes(evidence: &Evidence, members: &[Member], problems: &[Problem]) -> Vec<S
             .iter()
             .map(|note| quorate_tls::without_secrets(note).into_owned()),
     );
-    for source in evidence
-        .survey
-        .unreachable
-        .iter()
-        .filter(|source| source.is_older_release)
-    {
-        notes.push(format!(
-            "Details of {} are missing, because it runs an older release",
-            source.id
-        ));
-    }
     notes.extend(missing_since_recovery(evidence));
     // During an outage, a waiting member would only repeat the next step.
     if !problems.iter().any(|problem| problem.is_any_of(&OUTAGES)) {
@@ -321,7 +304,6 @@ mod tests {
         evidence.survey.unreachable.push(Unreachable {
             id,
             reason: "refused".to_owned(),
-            is_older_release: false,
         });
         let report = Report::new(&evidence);
         assert_eq!(

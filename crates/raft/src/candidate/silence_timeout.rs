@@ -48,13 +48,6 @@ impl Node {
         self.core.silence_timeout = config.leases.is_none().then(|| SilenceTimeout::new(config));
         self
     }
-
-    /// Deprecated alias for [`Self::with_learned_timeout`], kept for compatibility with release 0.2.0.
-    #[deprecated(note = "use `with_learned_timeout`")]
-    #[must_use]
-    pub fn with_learned_patience(self) -> Self {
-        self.with_learned_timeout()
-    }
 }
 
 impl SilenceTimeout {

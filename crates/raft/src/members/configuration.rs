@@ -196,13 +196,6 @@ impl Configuration {
             .collect()
     }
 
-    /// Deprecated alias for [`Self::with_learning_voters`].
-    #[deprecated(since = "0.2.0", note = "renamed to `with_learning_voters`")]
-    #[must_use]
-    pub fn toward(&self, target: &Target) -> Self {
-        self.with_learning_voters(target)
-    }
-
     /// Returns the first configuration in a change from this simple configuration to `target`. Future voters
     /// are added as learners, so that they can catch up before they count toward a quorum (thesis §4.2.1).
     #[must_use]
@@ -363,12 +356,6 @@ impl Configuration {
     pub fn quorum_index(&self, reached: impl Fn(NodeId) -> Index) -> Index {
         self.quorum_value(|node| reached(node).0)
             .map_or(Index::ZERO, Index)
-    }
-
-    /// Deprecated alias for [`Self::quorum_index`].
-    #[deprecated(since = "0.2.0", note = "renamed to `quorum_index`")]
-    pub fn committed_index(&self, reached: impl Fn(NodeId) -> Index) -> Index {
-        self.quorum_index(reached)
     }
 
     /// The highest number that a quorum has reached; `None` only without voters.

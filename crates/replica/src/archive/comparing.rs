@@ -69,19 +69,9 @@ impl ArchiveConfig {
                 archive.sources()
             }),
             BackupCheck::Bootstrap => self.read_within(START_CHECK_TIMEOUT, Archive::sources),
-            // One failed request must not decide that the backup is lost.
-            BackupCheck::Recovery => self.read_within(RECOVERY_CHECK_TIMEOUT, |archive| {
-                archive.sources().or_else(|_| {
-                    std::thread::sleep(RETRY_PAUSE);
-                    archive.sources()
-                })
-            }),
         }
     }
 }
 
 /// Enough for a dozen requests to a remote bucket. A backup location that hangs delays every restart by this much.
 const START_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longer, because a recovery is rare and can lose writes.
-const RECOVERY_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_PAUSE: Duration = Duration::from_secs(1);

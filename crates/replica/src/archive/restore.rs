@@ -22,13 +22,13 @@ use quorate_node::storage::SET_ASIDE;
 use quorate_wal::{Disk, OsDisk};
 
 use super::ArchiveConfig;
-use crate::apply::CurrentCommand;
 use crate::backup::{Backup, BackupError, Succession, staging::remove};
-use crate::codec::frame::ClusterId;
 use crate::config::Config;
 use crate::hang;
 use crate::machine::Machine;
 use crate::recovery::Rebuild;
+use quorate_node::apply::CurrentCommand;
+use quorate_node::codec::frame::ClusterId;
 
 impl Config {
     /// Like [`Config::restore`], but restores from a continuous backup to the recovery target `goal`.

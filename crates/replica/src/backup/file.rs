@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes};
 use quorate_raft::{EntryId, Index, Term};
 use quorate_segments::Position;
 
-use crate::codec::frame::ClusterId;
+use quorate_node::codec::frame::ClusterId;
 
 /// The description of the state in a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -35,9 +35,6 @@ use std::path::{Path, PathBuf};
 use quorate_node::recovery::{Data, LogSummary};
 use quorate_raft::EntryId;
 
-#[allow(deprecated)]
-#[cfg_attr(not(api_check), doc(hidden))]
-pub use crate::compat::save_directory;
 pub(crate) use offline::read_stopped;
 pub use offline::{Entries, describe_entry};
 pub use rehearsal::{Rehearsal, RehearsalError};

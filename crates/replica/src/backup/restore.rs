@@ -242,7 +242,7 @@ impl<M: Machine> Setup<M> {
     }
 
     /// Like [`Self::bootstrap`], but calls `fill` to populate the state machine after its segment storage has
-    /// been attached, for example with [`Large::begin_with`](crate::Large::begin_with).
+    /// been attached, for example with [`Large::begin_with`](crate::machine::Large::begin_with).
     ///
     /// # Errors
     /// Returns the same errors as [`Self::bootstrap`]. Also fails if `fill` returns an error.

@@ -13,12 +13,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::file::{Block, Header, Writer};
 use super::{Backup, BackupError, Destination, Freshness, verify};
-use crate::driver::{DriverInput, Failure};
 use crate::error::ReadError;
 use crate::machine::Machine;
 use crate::replica::{Replica, Retry};
 use crate::storage::{Outgoing, StorageError};
 use crate::threads::Read;
+use quorate_node::driver::{DriverInput, Failure};
 
 impl<M: Machine> Replica<M> {
     /// Saves a backup to `file` that includes every command acknowledged before this call. You can back up

@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::liveness::Liveness;
-use super::wire::{self, Answer, Call, DEADLINES_SINCE, Frame, MAX_QUERIES, Query, Request, Welcome};
+use super::wire::{self, Answer, Call, Frame, MAX_QUERIES, Query, Request, Welcome};
 use crate::sessions::Reply;
 use crate::tls::{ClientSecurity, Stream};
 use crate::transport::roster::host_of;
@@ -26,8 +26,6 @@ pub(super) struct Connection {
     pub(super) address: String,
     /// The member's first message, by which the client checks the cluster's id and the size of each request.
     pub(super) welcome: Welcome,
-    /// The member's protocol version.
-    version: u32,
     liveness: Liveness,
     /// Keeps excess queries out of the socket, where commands and cancellations would wait behind them.
     query_slots: Semaphore,
@@ -42,7 +40,7 @@ type Waiting = Mutex<Option<HashMap<u64, oneshot::Sender<Answer>>>>;
 impl Connection {
     /// Connects to a member that is ready to serve. It has no time limit of its own.
     pub(super) async fn open(address: &str, security: Option<&ClientSecurity>) -> io::Result<Self> {
-        let (mut stream, version) = greet(address, security).await?;
+        let mut stream = greet(address, security).await?;
         let welcome = match read_answer(&mut stream).await?.message {
             Answer::Welcome(welcome) => welcome,
             Answer::Later(why) | Answer::Never(why) => return Err(io::Error::other(why)),
@@ -58,7 +56,6 @@ impl Connection {
         Ok(Self {
             address: address.to_owned(),
             welcome,
-            version,
             liveness,
             query_slots: Semaphore::new(MAX_QUERIES),
             unsent,
@@ -87,16 +84,6 @@ impl Connection {
         timeout: Duration,
         deadline: Instant,
     ) -> Answer {
-        let call = |deadline_millis| {
-            Call::Query(Query {
-                consistency,
-                deadline_millis,
-                body,
-            })
-        };
-        if self.version < DEADLINES_SINCE {
-            return self.call(call(None), timeout).await;
-        }
         let reserve = async { (self.query_slots.acquire().await, self.unsent.reserve().await) };
         let (_slot, cancellation) = match tokio::time::timeout(timeout, reserve).await {
             Ok((slot, Ok(cancellation))) => (slot, cancellation),
@@ -105,7 +92,11 @@ impl Connection {
         };
         let remaining = deadline.saturating_duration_since(Instant::now());
         // The margin keeps a member with a faster clock from timing out first, which would cause a retry elsewhere.
-        let call = call(Some(millis(remaining + remaining / 100)));
+        let call = Call::Query(Query {
+            consistency,
+            deadline_millis: Some(millis(remaining + remaining / 100)),
+            body,
+        });
         tokio::select! {
             biased;
             answer = self.exchange(call, timeout, Some(cancellation)) => answer,
@@ -157,8 +148,7 @@ fn millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
-/// Returns the stream and the member's protocol version.
-async fn greet(address: &str, security: Option<&ClientSecurity>) -> io::Result<(Stream, u32)> {
+async fn greet(address: &str, security: Option<&ClientSecurity>) -> io::Result<Stream> {
     let socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;
     let mut stream = match security {
@@ -173,23 +163,22 @@ async fn greet(address: &str, security: Option<&ClientSecurity>) -> io::Result<(
         stream.flush().await?;
         wire::read_greeting(&mut stream).await
     };
-    let version = greeted
+    greeted
         .await
         .map_err(|error| io::Error::other(format!("{NOT_GREETED} ({error})")))?;
-    Ok((stream, version))
+    Ok(stream)
 }
 
 /// Asks a member for its overview, whether or not it is ready to serve. It has no time limit of its own.
 pub(super) async fn overview(address: &str, security: Option<&ClientSecurity>) -> io::Result<Overview> {
-    let (mut stream, _version) = greet(address, security).await?;
+    let mut stream = greet(address, security).await?;
     read_answer(&mut stream).await?;
     let request = encode_request(1, Call::Overview, Duration::ZERO);
     wire::write_all(&mut stream, [request].iter()).await?;
     match read_answer(&mut stream).await.map(|frame| frame.message) {
         Ok(Answer::Reply(Reply::Applied(body))) => rmp_serde::from_slice(&body).map_err(io::Error::other),
         _ => Err(io::Error::other(
-            "no cluster overview received; the member has stopped or runs Quorate 0.2.0, which does not \
-             support this request",
+            "no cluster overview received; the member has stopped",
         )),
     }
 }

@@ -16,11 +16,11 @@ use super::ClientError;
 use super::connection::Connection;
 use super::wire::{Answer, Call};
 use crate::cluster_id;
-use crate::codec::frame::ClusterId;
 use crate::replica::Consistency;
 use crate::sessions::Command;
 use crate::sessions::retrying::{Attempt, Link, Miss};
 use crate::tls::ClientSecurity;
+use quorate_node::codec::frame::ClusterId;
 
 /// The members that a client knows.
 pub(super) struct Members {

@@ -41,7 +41,6 @@ use tokio::time::{Instant, timeout};
 
 pub use port::ClientPort;
 
-use crate::codec::frame::ClusterId;
 use crate::config::LONGEST_TIMEOUT;
 use crate::machine::{EncodeError, Repeatable, StateMachine, Typed};
 use crate::replica::Consistency;
@@ -51,6 +50,8 @@ use crate::sessions::{Reply, TimeToLive};
 use crate::tls::{ClientSecurity, ClientTls};
 use crate::{Overview, cluster_id};
 use members::Members;
+use quorate_node::address::split_address;
+use quorate_node::codec::frame::ClusterId;
 
 /// The configuration of a [`Client`].
 #[derive(Clone, Debug)]
@@ -325,14 +326,9 @@ impl<M: Repeatable> Client<M> {
 }
 
 fn checked(addresses: Vec<String>) -> Result<Vec<String>, ClientError> {
-    let has_port = |address: &str| {
-        address
-            .rsplit_once(':')
-            .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
-    };
     let problem = match addresses
         .iter()
-        .find(|address| !has_port(address) || address.contains('/'))
+        .find(|address| split_address(address).is_none() || address.contains('/'))
     {
         Some(address) => format!("invalid address {address:?}: expected host:port"),
         None if addresses.is_empty() => {

@@ -12,22 +12,19 @@ use crate::sessions::{Command, Refusal, Reply, Seq, SessionId};
 
 /// The first bytes that each end sends.
 pub(super) const GREETING: &[u8; 12] = b"QUORCLI\n\x02\0\0\0";
-/// The first protocol version with query deadlines, heartbeats and cancellation.
-pub(super) const DEADLINES_SINCE: u32 = 2;
 /// The number of queries that a connection may have in flight. A member does not read past a query that exceeds it.
 pub(super) const MAX_QUERIES: usize = 128;
 
-/// Reads the other end's greeting, and returns its protocol version. Each version supports all earlier ones.
-pub(super) async fn read_greeting(input: &mut (impl AsyncRead + Unpin)) -> io::Result<u32> {
+/// Reads the other end's greeting. Its protocol version is ignored, because each one supports all earlier ones.
+pub(super) async fn read_greeting(input: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
     let mut greeting = [0; GREETING.len()];
     input.read_exact(&mut greeting).await?;
-    if let Some(mut version) = greeting.strip_prefix(&GREETING[..8]) {
-        Ok(version.get_u32_le())
-    } else {
-        Err(invalid(
+    if !greeting.starts_with(&GREETING[..8]) {
+        return Err(invalid(
             "the remote endpoint is not using the Quorate client protocol",
-        ))
+        ));
     }
+    Ok(())
 }
 
 /// A message with the number that ties an answer to its request.

@@ -19,10 +19,8 @@ use tokio::sync::watch;
 
 use super::finding_log::FindingLog;
 use super::{Board, DiskActivity};
-use crate::apply::CurrentCommand;
 use crate::archive::Archiving;
 use crate::clock::{ClockReading, read_clocks};
-use crate::codec::MemberContext;
 use crate::config::{Config, Observer};
 use crate::host::Host;
 use crate::local::LocalNetwork;
@@ -31,6 +29,8 @@ use crate::startup::Severity;
 use crate::storage::Snapshots;
 use crate::supervision::Supervision;
 use crate::transport::{Link, LinkState, LinkStep, Links};
+use quorate_node::apply::CurrentCommand;
+use quorate_node::codec::MemberContext;
 
 /// The links over which this node exchanges health reports with its peers.
 pub(crate) enum Peers {
@@ -325,7 +325,6 @@ impl<W> Watcher<W> {
 
 fn connection_of(link: &Link) -> Connection {
     match &link.state {
-        LinkState::Connected if link.has_reports == Some(false) => Connection::WithoutReports,
         LinkState::Connected | LinkState::Connecting => Connection::Ordinary,
         LinkState::Down {
             step: LinkStep::Refused,

@@ -1,11 +1,9 @@
 //! Takes a managed process from startup to a running node, by executing the decisions of its `Lifecycle`. The library
 //! and the server differ only in their [`Launcher`]. See docs/internals/design/membership.md.
 //!
-//! A *recovery* builds a new single-member cluster, either from the continuous backup or from the data of the
-//! *survivor*: the member that the operator has selected after quorum loss.
-//!
-//! - A recovery writes to a scratch directory. Its result replaces the member's data only if it is complete, and the
-//!   lifecycle still allows it after the other members have been asked again.
+//! - An automatic restore builds a new single-member cluster from the continuous backup. It writes to a scratch
+//!   directory. Its result is installed only if it is complete, and the lifecycle still allows it after the other
+//!   members have been asked again.
 //! - A startup error is retried only if it reports corruption that the lifecycle can handle.
 
 use std::error::Error;
@@ -51,9 +49,6 @@ pub trait Launcher {
 
     /// The `StartError` inside `error`, if there is one. It is checked for corruption that the member can handle.
     fn cause(error: &Self::Error) -> Option<&StartError>;
-
-    /// The error of a survivor whose job has failed.
-    fn recovery_failed(problem: String) -> Self::Error;
 }
 
 /// A [`Launcher`] that can also start a member without a members file.
@@ -65,7 +60,7 @@ pub trait UnmanagedLauncher: Launcher {
 
 /// The data from which a new cluster is made.
 pub enum Origin {
-    /// The survivor's existing data.
+    /// This member's existing data.
     OldData {
         /// Its directory.
         from: PathBuf,
@@ -144,14 +139,13 @@ impl Managed {
         launcher: &mut L,
     ) -> Result<Option<L::Node>, L::Error> {
         let duty = self.pass_gate(data_dir, launcher).await?;
-        let wanted = self.wanted();
         let backup_reader = launcher.archive().map(ArchiveConfig::into_reader);
         let next = self
             .decide(data_dir, move |lifecycle| {
                 if let Some(reader) = backup_reader {
                     lifecycle.set_backup_reader(reader);
                 }
-                lifecycle.start(&wanted)
+                lifecycle.start()
             })
             .await?;
         // These come before `prepare`, which binds ports and may write certificates into the directory.
@@ -191,16 +185,6 @@ impl Managed {
                 );
                 return launcher.launch(assignment.into_plan(Start::Join)).await.map(Some);
             }
-            Next::Recover(cluster) => {
-                tracing::warn!(from = %data_dir.display(), "{RECOVERS}");
-                *self.shared.waiting.lock() = Some(RECOVERS.into());
-                Origin::OldData {
-                    from: data_dir.to_owned(),
-                    predecessor: cluster.map(|cluster| Predecessor { cluster, end: None }),
-                    revision_floor: 0,
-                    context: bytes::Bytes::new(),
-                }
-            }
             #[cfg_attr(
                 not(feature = "archive"),
                 allow(unused_variables, reason = "no backup can be configured")
@@ -213,7 +197,7 @@ impl Managed {
             }
         };
 
-        self.recover(data_dir, launcher, origin, &questioner).await?;
+        self.restore(data_dir, launcher, origin, &questioner).await?;
         Ok(None)
     }
 
@@ -272,7 +256,7 @@ impl Managed {
     }
 
     /// Builds the data of a new cluster, which the next attempt starts if the lifecycle adopts it.
-    async fn recover<L: Launcher>(
+    async fn restore<L: Launcher>(
         &self,
         data_dir: &Path,
         launcher: &mut L,
@@ -284,7 +268,6 @@ impl Managed {
             Some(gate) => gate.answer_on(&launcher.prepare().await?)?,
             None => JoinSet::new(),
         };
-        let is_restore = matches!(origin, Origin::Backup(..));
         let job = launcher.job(origin, &data_dir.join(Directory::NEW_DATA))?;
         let result = blocking(job).await.map_err(|error| error.to_string());
         let outcome = if result.is_ok() {
@@ -292,30 +275,28 @@ impl Managed {
         } else {
             JobOutcome::Failed
         };
-        self.end_recovery(data_dir, outcome, questioner).await?;
+        self.end_restore(data_dir, outcome, questioner).await?;
         port.shutdown().await;
 
-        match result {
-            Ok(()) => {}
-            // The backup location may become available again, so a restore is retried after a pause.
-            Err(problem) if is_restore => self.shared.note_failed_restore(&problem),
-            Err(problem) => return Err(L::recovery_failed(problem)),
+        // The backup location may become available again, so a restore is retried after a pause.
+        if let Err(problem) = result {
+            self.shared.note_failed_restore(&problem);
         }
         Ok(())
     }
 
-    /// Lets the lifecycle adopt or discard the scratch directory of a recovery.
+    /// Lets the lifecycle adopt or discard the scratch directory of a restore.
     ///
     /// Adoption commits with one rename. After a crash before that rename, the member's data is unchanged and the
     /// scratch directory is never used. After a crash that follows it, the next start completes the move.
-    async fn end_recovery(
+    async fn end_restore(
         &self,
         data_dir: &Path,
         outcome: JobOutcome,
         questioner: &Questioner,
     ) -> Result<(), StartError> {
-        // The job can take minutes. If a member has returned with its data, or the operator has canceled the recovery
-        // in the meantime, acting on the earlier answers would create a second cluster.
+        // The job can take minutes. If a member has returned with its data in the meantime, acting on the earlier
+        // answers would create a second cluster.
         let deadline = Instant::now() + BUSY_PEER_TIMEOUT;
         let (wanted, answers, is_complete) = loop {
             let wanted = self.shared.list.refreshed().await;
@@ -334,12 +315,10 @@ impl Managed {
         let decision = self
             .decide(data_dir, move |lifecycle| {
                 let mut is_ready = is_complete;
-                if is_complete
-                    && let Some((cluster, revision)) = lifecycle.restored_cluster(&wanted, &answers)?
-                {
+                if is_complete && let Some((cluster, revision)) = lifecycle.restored_cluster(&answers)? {
                     is_ready = shared.record_restore(cluster, revision, &wanted);
                 }
-                lifecycle.end_recovery(is_ready, &wanted, &answers)
+                lifecycle.end_restore(is_ready, &answers)
             })
             .await;
         *self.shared.waiting.lock() = None;
@@ -360,4 +339,3 @@ impl Managed {
 
 /// Long enough to read a large log. Two members that both build a cluster wait for each other this long.
 const BUSY_PEER_TIMEOUT: Duration = Duration::from_secs(120);
-const RECOVERS: &str = "recovering from quorum loss: bootstrapping a new cluster from this member's data";

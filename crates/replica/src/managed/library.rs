@@ -14,9 +14,8 @@ use quorate_raft::MemberKind;
 use super::rebuilder::{Rebuilder, recover_from_directory};
 use super::{Job, Launcher, Managed, Origin, blocking, random_member_id};
 use crate::archive::ArchiveConfig;
-use crate::codec::MemberContext;
 use crate::config::{Config, Host, Start};
-use crate::error::{MEMBERS_SETTING, RECOVERY_SETTING, StartError};
+use crate::error::{MEMBERS_SETTING, StartError};
 use crate::machine::Machine;
 use crate::recovery::{Application, Intent, LocalMember, PlannedRecovery, RecoveryError};
 use crate::replica::Replica;
@@ -24,6 +23,7 @@ use crate::setup::Setup;
 use crate::storage;
 use crate::threads::{Backend, random};
 use crate::transport::inquiry::cluster_of_peers;
+use quorate_node::codec::MemberContext;
 
 impl Managed {
     /// Initializes this member's data directory for a new cluster, using the contents of the state machine in `setup`
@@ -200,8 +200,9 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
 
     fn job(&mut self, origin: Origin, into: &Path) -> Result<Job, StartError> {
         if self.managed.shared.local.get().is_some() {
-            return Err(Self::recovery_failed(
-                "recovery is not supported on a `LocalNetwork`".to_owned(),
+            return Err(StartError::config(
+                "recovery",
+                "not supported on a `LocalNetwork`",
             ));
         }
 
@@ -220,11 +221,6 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
 
     fn cause(error: &StartError) -> Option<&StartError> {
         Some(error)
-    }
-
-    fn recovery_failed(problem: String) -> StartError {
-        let problem = format!("failed to bootstrap a new cluster from this member's data: {problem}");
-        StartError::config(RECOVERY_SETTING, problem)
     }
 }
 

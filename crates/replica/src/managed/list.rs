@@ -156,7 +156,7 @@ impl ListFile {
         if length as u64 > MAX_BYTES {
             return Err(FileProblem::TooLarge);
         }
-        (self.extract)(&decode_text(&bytes)).map_err(FileProblem::Invalid)
+        (self.extract)(&quorate_tls::decode_text(&bytes)).map_err(FileProblem::Invalid)
     }
 }
 
@@ -168,16 +168,6 @@ pub(super) fn parse_members_file(text: &str) -> Result<Wanted, String> {
         return Err(problem.to_owned());
     }
     text.parse::<Wanted>().map_err(|error| error.to_string())
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark, which some Windows tools write.
-fn decode_text(bytes: &[u8]) -> String {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8_lossy(bytes).into_owned(),
-    };
-    String::from_utf16_lossy(&Vec::from_iter(bytes.as_chunks().0.iter().copied().map(unit)))
 }
 
 /// Far above any real list. Bounds the read if the path names a device or an unrelated large file.

@@ -48,9 +48,7 @@ use quorate_wal::{DirId, OsDisk};
 pub use launch::{Job, Launcher, Origin, Progress, UnmanagedLauncher};
 #[doc(hidden)]
 pub use quorate_node::managed::Assignment;
-pub use quorate_node::managed::{
-    ListConflict, Recovery, Site, Wanted, WantedError, WantedMember, is_standby,
-};
+pub use quorate_node::managed::{ListConflict, Site, Wanted, WantedError, WantedMember, is_standby};
 #[doc(hidden)]
 pub use rebuilder::Rebuilder;
 
@@ -64,10 +62,6 @@ use crate::replica::Replica;
 use crate::storage::{self, StorageError};
 use crate::threads::random;
 pub(crate) use list::List;
-
-#[doc(hidden)]
-#[deprecated(since = "0.2.1", note = "use `Assignment`")]
-pub type Place = Assignment;
 
 /// Controls the lifecycle of one member of a managed cluster. Reuse the same value each time you restart the
 /// member's node within a process. Clones share the same state.

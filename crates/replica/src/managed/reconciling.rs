@@ -27,7 +27,6 @@ use tokio::sync::{oneshot, watch};
 
 use super::{BoundLifecycle, Managed, Shared};
 use crate::PeerCredentials;
-use crate::codec::MemberContext;
 use crate::error::Stopped;
 use crate::health::Board;
 use crate::host::Host;
@@ -37,6 +36,7 @@ use crate::replica::Replica;
 use crate::storage::Snapshots;
 use crate::threads::{Inbox, StopSignal};
 use crate::transport::{Listed, Questioner, Requests};
+use quorate_node::codec::MemberContext;
 
 /// The parts of a node that its rounds need. They do not keep the node running.
 struct Rounds<M: Machine> {
@@ -243,14 +243,8 @@ impl<M: Machine> Rounds<M> {
 
         if let Some(advice) = actions.halted {
             let advice = self.host.specialize(&advice);
-            let line = actions.recover_line.map(|line| format!("`{line}`"));
-            // A changed line is logged immediately, because the previous one no longer works.
-            if self
-                .log_throttle
-                .is_due(format!("{advice} {line:?}"), Instant::now())
-            {
+            if self.log_throttle.is_due(advice.clone(), Instant::now()) {
                 tracing::warn!(
-                    survivor = line.map(tracing::field::display),
                     "the cluster is unavailable because a quorum of members is not reachable. {advice}"
                 );
             }

@@ -166,8 +166,8 @@ fn finish_round(
     let next = lifecycle.decide(inputs, answers)?;
     *port.process_status.lock() = lifecycle.process_status(&inputs.wanted);
 
-    let severity = severity_of(lifecycle.blocker(&inputs.wanted), inputs.now);
-    let message = lifecycle.waiting(&inputs.wanted);
+    let severity = severity_of(lifecycle.blocker(), inputs.now);
+    let message = lifecycle.waiting();
     if let Some(next) = next {
         return Ok(RoundOutcome::Decided(next));
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use quorate_node::recovery::wire::{Request, Response};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::{
     Activity, CALL_TIMEOUT, Gate, Liveness, LocalMember, MemberReport, Peer, RETRY_PAUSE, RecoveryError,
@@ -21,15 +21,13 @@ use super::{
 use crate::managed::blocking;
 use crate::storage;
 use crate::tls::Security;
-use crate::transport::recovery::{CallError, Route, answers_older_requests, call_by};
+use crate::transport::recovery::{CallError, Route, call_by};
 
 /// The reason why a member has no report.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoReport {
     #[error(transparent)]
     Call(#[from] CallError),
-    #[error("the process does not support recovery requests, probably because it runs an older release")]
-    OlderRelease,
     #[error("the process at its peer address is member {0:?}")]
     OtherName(String),
     #[error("another process is using the data directory, but the peer port does not answer: {0}")]
@@ -44,7 +42,6 @@ impl NoReport {
             Self::Call(CallError::Unreached(_)) | Self::Unreadable(_) => Liveness::Absent,
             Self::Call(CallError::NotSent(_) | CallError::Silent) => Liveness::Unknown,
             Self::Call(CallError::Failed(_) | CallError::Refused(_) | CallError::Unexpected)
-            | Self::OlderRelease
             | Self::OtherName(_)
             | Self::Locked(_) => Liveness::Running,
         }
@@ -85,7 +82,7 @@ impl LocalMember {
         }
         let address = self.own_peer()?.address.clone();
         match &answers[&address] {
-            Ok(_) | Err(NoReport::OlderRelease) => self.assemble(&answers),
+            Ok(_) => self.assemble(&answers),
             Err(error) => Err(RecoveryError::Request {
                 address,
                 reason: error.to_string(),
@@ -302,7 +299,6 @@ pub(super) fn record(survey: &mut Survey, name: &str, answer: Result<MemberRepor
             survey.unreachable.push(Unreachable {
                 id: SourceId::Member(name.to_owned(), Slot::Current),
                 reason: error.to_string(),
-                is_older_release: error == NoReport::OlderRelease,
             });
         }
     }
@@ -343,7 +339,6 @@ pub(super) async fn fetch_report(
     security: Option<&Security>,
 ) -> Result<MemberReport, NoReport> {
     let begun = Instant::now();
-    let mut was_running = false;
     loop {
         let limit = CALL_TIMEOUT.saturating_sub(begun.elapsed());
         let error = match call_by(route, security, &Request::Report, limit).await {
@@ -351,21 +346,6 @@ pub(super) async fn fetch_report(
             Ok(_) => CallError::Unexpected,
             Err(error) => error,
         };
-        // A stopping process also closes the connection. Only an older one does so before and after answering.
-        if matches!(error, CallError::Failed(_)) {
-            if was_running {
-                return Err(NoReport::OlderRelease);
-            }
-            was_running = timeout_at(
-                begun + CALL_TIMEOUT,
-                answers_older_requests(&route.address, security),
-            )
-            .await
-                == Ok(true);
-            if was_running {
-                continue;
-            }
-        }
         if begun.elapsed() >= REOPEN_TIMEOUT {
             return Err(error.into());
         }

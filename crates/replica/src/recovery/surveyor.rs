@@ -125,7 +125,6 @@ impl Surveyor {
             Some(Lineages::Unreachable(reason)) => survey.unreachable.push(Unreachable {
                 id: SourceId::Backup(None),
                 reason: reason.clone(),
-                is_older_release: false,
             }),
         }
         survey.external.extend(self.copies.iter().cloned());

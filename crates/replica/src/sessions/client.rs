@@ -16,11 +16,11 @@ use super::command::{Command, SessionId};
 use super::retrying::{Attempt, GaveUp, Link, Miss, Retrying};
 use super::table::TimeToLive;
 use crate::blocking::in_runtime;
-use crate::driver::Failure;
 use crate::error::{OpenError, SessionError, Stopped};
 use crate::machine::{Repeatable, TooNew};
 use crate::replica::{Replica, is_retryable};
 use crate::threads::NoResponse;
+use quorate_node::driver::Failure;
 
 /// A session handle that retries commands automatically and ensures that each command is applied at most
 /// once.

@@ -1,6 +1,6 @@
 //! Client sessions, which deduplicate retried commands so that each command is applied at most once.
 //!
-//! [`Sessions`] wraps a state machine to track sessions and their responses (see [`quorate_node::sessions`]
+//! [`Sessions`] wraps a state machine to track sessions and their responses (see [`quorate_node::application::sessions`]
 //! for the protocol). [`Session`] is the client handle, which retries a request until its outcome is known or
 //! it times out.
 //!
@@ -19,4 +19,4 @@ pub mod client;
 pub(crate) mod retrying;
 
 pub use client::Session;
-pub use quorate_node::sessions::*;
+pub use quorate_node::application::sessions::*;

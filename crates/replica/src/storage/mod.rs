@@ -7,7 +7,6 @@
 mod directory;
 mod offline;
 
-pub use crate::compat::make_self_contained;
 pub(crate) use directory::{examine, examine_contents, failed, is_used};
 pub use directory::{inspect, owner};
 #[doc(hidden)]

@@ -20,8 +20,8 @@ use super::{
     Chunks, Contradiction, KnownPeers, LogReader, SNAPSHOTS_DIR, Snapshots, StorageError, WAL_DIR, kind,
     last_after,
 };
-use crate::codec::stored;
 use crate::config::FIRST_GROUP;
+use quorate_node::codec::stored;
 
 /// A data directory that is open for reading.
 pub struct OfflineDirectory {
@@ -165,7 +165,7 @@ impl OfflineDirectory {
     ///
     /// # Errors
     /// If the snapshot, its list or one of its segments is missing or damaged. Records may still be damaged.
-    pub fn segments(&self, id: EntryId) -> Result<Option<crate::segments::Segments>, StorageError> {
+    pub fn segments(&self, id: EntryId) -> Result<Option<crate::machine::segments::Segments>, StorageError> {
         match self.corrected {
             Some(_) => self.snapshots.salvage_segments(id),
             None => self.snapshots.segments(id),

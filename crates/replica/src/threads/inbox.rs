@@ -9,9 +9,9 @@ use tokio::sync::oneshot;
 
 use super::mailbox::{Amount, Mailbox};
 use super::requests::{NoResponse, Operator, Proposer, Request, refuse};
-use crate::driver::{DriverInput, Failure};
 use crate::machine::Machine;
 use crate::transport;
+use quorate_node::driver::{DriverInput, Failure};
 
 /// An input of the loop.
 pub(crate) enum LoopInput<M: Machine> {

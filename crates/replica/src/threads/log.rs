@@ -14,10 +14,10 @@ use tokio::sync::oneshot;
 use super::ports::{ApplyWork, LogWork, SnapshotWork};
 use super::queues::Queues;
 use crate::config::Observer;
-use crate::driver::DriverInput;
 use crate::machine::Machine;
 use crate::queue::Taken;
 use crate::storage::{Backlog, Storage, StorageError};
+use quorate_node::driver::DriverInput;
 
 /// Owns the log.
 pub(super) struct LogLoop<M: Machine> {

@@ -13,14 +13,14 @@ use super::ports::{ApplyWork, LogWork, SnapshotWork};
 use super::queues::Queues;
 use super::requests::{Asker, Proposer};
 use super::supervising::Supervising;
-use crate::apply::{Applier, ApplyFailure, Proposers};
 use crate::archive::Archiving;
 use crate::config::Observer;
-use crate::driver::DriverInput;
 use crate::host::Host;
 use crate::machine::{Machine, SnapshotError};
 use crate::queue::Taken;
 use crate::storage::{LogReader, ProgressFile, Snapshots, StorageError};
+use quorate_node::apply::{Applier, ApplyFailure, Proposers};
+use quorate_node::driver::DriverInput;
 
 /// The loop that owns the state machine.
 pub(super) struct ApplyLoop<M: Machine> {

@@ -16,8 +16,8 @@ use super::reactor::{Reactor, Wait};
 use super::settings::SettingsCheck;
 use crate::clock::read_clocks;
 use crate::config::Config;
-use crate::driver::{Driver, DriverInput};
 use crate::machine::Machine;
+use quorate_node::driver::{Driver, DriverInput};
 
 /// The loop that owns the driver, and with it the consensus core.
 pub(super) struct MainLoop<M: Machine> {

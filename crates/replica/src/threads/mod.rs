@@ -65,18 +65,15 @@ pub(crate) use segments::Fetcher;
 pub(crate) use stop_signal::StopSignal;
 
 use crate::archive::Archiving;
-use crate::codec::Incarnation;
-use crate::codec::frame::ClusterId;
 use crate::config::{Config, FIRST_GROUP};
-use crate::driver::Driver;
 use crate::error::{StartError, Stopped};
 use crate::health::{AdmissionFinding, Board, Certificates, DiskActivity, Peers, Sources, WatchedDisk};
 use crate::host::Host;
 use crate::local::{LocalNetwork, LocalProcess};
 use crate::machine::Machine;
+use crate::machine::segments::{Load, Segments};
 use crate::metrics::Metrics;
 use crate::queue::Queue;
-use crate::segments::{Load, Segments};
 use crate::storage::{
     self, Allowance, Beginning, DiskRoom, Identity, LogHold, Opened, Options, ProgressFile, Snapshots,
     StateChunks, Storage, StorageError,
@@ -88,6 +85,9 @@ use health::HealthThreads;
 use main_loop::MainLoop;
 use ports::ThreadPorts;
 use queues::Queues;
+use quorate_node::codec::Incarnation;
+use quorate_node::codec::frame::ClusterId;
+use quorate_node::driver::Driver;
 use reactor::Reactor;
 use supervising::Supervising;
 use workers::Workers;
@@ -174,7 +174,7 @@ impl<M: Machine> Running<M> {
         let space_inbox = Arc::clone(&self.inbox);
         Sources {
             set_without_space: Box::new(move |members| {
-                space_inbox.complete(crate::DriverInput::MembersWithoutSpace(members))
+                space_inbox.complete(quorate_node::driver::DriverInput::MembersWithoutSpace(members))
             }),
             hand_over: Box::new(move |to| drop(inbox.transfer_leadership(Transferee::Node(to)))),
             status: self.status.clone(),

@@ -7,13 +7,13 @@ use quorate_raft::{Configuration, MemberKind};
 use quorate_wal::Disk;
 
 use super::{PeerNetwork, storage_options};
-use crate::apply::ApplyFailure;
 use crate::config::Config;
 use crate::error::StartError;
 use crate::machine::Machine;
 use crate::storage::{Healing, Opened, Options, SnapshotRepair, Starter, Storage, StorageError, kind};
 use crate::store;
 use crate::transport::snapshot_repair;
+use quorate_node::apply::ApplyFailure;
 
 pub(super) fn open_storage<M: Machine>(
     config: &Config,

@@ -12,13 +12,13 @@ use tokio::sync::oneshot;
 use super::commit_delay::CommitDelay;
 use super::queues::Queues;
 use super::requests::{Operator, Proposer, Read, Reader, Request, refuse};
-use crate::apply::ApplyTask;
 use crate::config::Observer;
-use crate::driver::{DriverInput, Failure, Ports};
 use crate::local::{LocalOutbox, MemoryLog};
 use crate::machine::Machine;
 use crate::storage::ProgressNote;
 use crate::transport::Outbox;
+use quorate_node::apply::ApplyTask;
+use quorate_node::driver::{DriverInput, Failure, Ports};
 
 /// Work for the log thread.
 pub(crate) enum LogWork {

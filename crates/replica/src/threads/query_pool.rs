@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::requests::{Asker, NoAnswer};
-use crate::apply::{BackgroundWork, QueryFailure, ReleasedQueries, Respond};
 use crate::config::Config;
 use crate::machine::Machine;
+use quorate_node::apply::{BackgroundWork, QueryFailure, ReleasedQueries, Respond};
 
 pub(super) struct QueryPool<M: Machine> {
     state: Mutex<State<M>>,

@@ -9,11 +9,11 @@ use super::ports::{LogWork, SnapshotWork};
 use super::query_pool::QueryPool;
 use super::{ApplyWork, Inbox, StopSignal};
 use crate::config::Config;
-use crate::driver::DriverInput;
 use crate::error::Stopped;
 use crate::machine::Machine;
 use crate::queue::Queue;
 use crate::transport::Deliver;
+use quorate_node::driver::DriverInput;
 
 /// The queue of each thread, and the signal that ends them all.
 pub(super) struct Queues<M: Machine> {

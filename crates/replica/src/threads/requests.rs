@@ -6,9 +6,9 @@ use std::time::Instant;
 
 use tokio::sync::oneshot;
 
-use crate::apply::{Reading, Respond};
-use crate::driver::{DriverInput, Failure};
 use crate::machine::{Machine, TooNew};
+use quorate_node::apply::{Reading, Respond};
+use quorate_node::driver::{DriverInput, Failure};
 
 /// Waits for the response to a command.
 pub(crate) struct Proposer<M: Machine>(pub(crate) oneshot::Sender<Result<M::Response, NoResponse>>);

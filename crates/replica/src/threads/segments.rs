@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use quorate_node::maintenance::{Maintenance, RecordRepair};
 use quorate_node::tuning::{HOLD_BACK, PACE};
 
+use crate::machine::segments::{Owner, Wanted};
 use crate::queue::{Queue, Taken};
-use crate::segments::{Owner, Wanted};
 use crate::storage::{RecordStore, Snapshots, StorageError};
 
 /// Asks the other members for copies of records, and waits for a bounded time.

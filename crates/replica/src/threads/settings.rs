@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use quorate_raft::{Configuration, NodeId};
 
-use crate::codec::MemberContext;
 use crate::config::{Config, Host, Start};
+use quorate_node::codec::MemberContext;
 
 /// The comparison that a node makes after its start.
 #[derive(Debug)]

@@ -6,10 +6,10 @@ use std::sync::{Arc, OnceLock};
 
 use super::inbox::Inbox;
 use crate::CommandId;
-use crate::apply::ApplyFailure;
 use crate::error::Stopped;
 use crate::hang::skip_advice;
 use crate::machine::{ApplyError, Machine};
+use quorate_node::apply::ApplyFailure;
 
 /// The reason why the node ends. The first one is kept.
 pub(crate) struct StopSignal<M: Machine> {

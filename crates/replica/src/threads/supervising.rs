@@ -10,9 +10,9 @@ use tokio::sync::watch;
 
 use super::inbox::Inbox;
 use super::requests::Asker;
-use crate::apply::{Applier, ApplyFailure};
 use crate::machine::Machine;
 use crate::supervision::Supervision;
+use quorate_node::apply::{Applier, ApplyFailure};
 
 pub(super) struct Supervising {
     pub(super) supervision: Arc<Supervision>,

@@ -18,7 +18,6 @@ use super::requests::Asker;
 use super::segments::{self, SegmentLoop};
 use super::supervising::Supervising;
 use super::{DiskWatch, PeerWork, spawn_guarded};
-use crate::apply::{Applier, CurrentCommand, Proposers};
 use crate::archive::Archiving;
 use crate::config::Config;
 use crate::error::StartError;
@@ -28,6 +27,7 @@ use crate::local::LocalStopper;
 use crate::machine::Machine;
 use crate::storage::{Backlog, Snapshots, Storage};
 use crate::transport::Transport;
+use quorate_node::apply::{Applier, CurrentCommand, Proposers};
 
 /// All threads of a node but its loop, and the resources that must outlive them.
 pub(super) struct Workers<M: Machine> {

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use clients::{ClientSecurity, PortSecurity};
 pub use clients::{ClientTls, PortTls};
-use quorate_node::startup::Introduced;
 pub(crate) use quorate_tls::{CertificateWatch, HandshakeError, PeerCertificate, Stream};
 pub use quorate_tls::{
     ClusterSecret, KeyPairFiles, Policy as TlsPolicy, Protocol as TlsProtocol, SecretError, SecretId,
@@ -17,7 +16,6 @@ pub use quorate_tls::{
 pub(crate) use security::Security;
 
 use crate::config::{Config, Plaintext};
-use crate::transport::inquiry::InquiryError;
 
 /// The TLS configuration for incoming and outgoing peer connections. TLS 1.2 and 1.3 are supported.
 ///
@@ -144,18 +142,6 @@ impl Config {
         self.tls = Some(tls);
         self
     }
-}
-
-/// As [`crate::inquire`], with TLS.
-///
-/// # Errors
-/// If none of them knows it, or the certificates cannot be used.
-pub fn inquire_securely(
-    members: &[String],
-    address: &str,
-    tls: &PeerTls,
-) -> Result<Introduced, InquiryError> {
-    crate::PeerCredentials::from(Some(tls.clone())).inquire(members, address)
 }
 
 /// True if `bytes` contain any part of a cluster secret.

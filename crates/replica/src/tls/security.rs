@@ -17,9 +17,9 @@ use quorate_tls::{
 use tokio::net::TcpStream;
 
 use super::{AllowedPeers, KeyPairFiles, PeerTls, TlsPolicy};
-use crate::codec::Refusal;
 use crate::config::Plaintext;
 use crate::transport::roster::{Roster, host_of};
+use quorate_node::codec::Refusal;
 
 /// The TLS settings for both ends of a node's connections, with the certificates that it allows.
 pub(crate) struct Security {

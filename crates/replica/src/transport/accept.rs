@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::connection::{Connection, ConnectionError};
 use super::{TransportContext, bulk, receive};
-use crate::codec::StreamKind;
+use quorate_node::codec::StreamKind;
 
 /// The limits on connections, shared by all listening sockets.
 #[derive(Clone)]

@@ -17,9 +17,9 @@ use tokio::sync::mpsc;
 use super::TransportContext;
 use super::connection::{Connection, ConnectionError};
 use super::off_loop::{OffLoop, blocking};
-use crate::codec::frame::FETCH_BYTES;
-use crate::codec::{Fetch, Frame, StreamKind};
 use crate::config::{FIRST_GROUP, SnapshotDirection};
+use quorate_node::codec::frame::FETCH_BYTES;
+use quorate_node::codec::{Fetch, Frame, StreamKind};
 
 /// Sends a snapshot to a peer, and reports the outcome.
 pub(super) async fn send(shared: Arc<TransportContext>, request: SendSnapshot) {
@@ -68,8 +68,7 @@ async fn bring(shared: &TransportContext, request: SendSnapshot) -> Result<usize
     let sender = OffLoop::new(blocking(move || Sender::open(&snapshots, &request, life)).await??);
     loop {
         let error = match attempt(shared, to, &sender).await {
-            Ok(Sent::Delivered) => return sender.with(|sender| sender.lost_records()).await,
-            Ok(Sent::Prepared | Sent::Waiting) => continue,
+            Ok(()) => return sender.with(|sender| sender.lost_records()).await,
             Err(error) => error,
         };
         let decide = move |sender: &mut Sender| (sender.tries_again(error.of_transfer()), error);
@@ -84,7 +83,7 @@ async fn attempt(
     shared: &TransportContext,
     to: NodeId,
     sender: &OffLoop<Sender>,
-) -> Result<Sent, ConnectionError> {
+) -> Result<(), ConnectionError> {
     let mut connection = dial(shared, to).await?;
     shared.unless_restarted(to, offer(&mut connection, sender)).await
 }
@@ -96,10 +95,9 @@ pub(super) async fn dial(shared: &TransportContext, to: NodeId) -> Result<Connec
     Connection::dial(shared, to, &contact.address, StreamKind::Bulk).await
 }
 
-/// Runs a sender on one stream, until it has nothing to wait for.
-async fn offer(connection: &mut Connection, sender: &OffLoop<Sender>) -> Result<Sent, ConnectionError> {
-    let version = connection.version();
-    let mut sent = step(connection, sender, move |sender, out| sender.offer(version, out)).await?;
+/// Runs a sender on one stream, until the peer has the snapshot.
+async fn offer(connection: &mut Connection, sender: &OffLoop<Sender>) -> Result<(), ConnectionError> {
+    let mut sent = step(connection, sender, |sender, out| sender.offer(out)).await?;
     while sent == Sent::Waiting {
         let frame = connection.read_patiently(SLOW_PEER).await?;
         sent = step(connection, sender, |sender, out| {
@@ -110,7 +108,7 @@ async fn offer(connection: &mut Connection, sender: &OffLoop<Sender>) -> Result<
             answer_ahead(connection, sender).await?;
         }
     }
-    Ok(sent)
+    Ok(())
 }
 
 /// Fills the sender's window. Each answer is written before the next one is read, so only one is in memory.
@@ -152,7 +150,7 @@ pub(super) async fn receive(
         match connection.read_patiently(SLOW_PEER).await? {
             // These answers were sent in advance. Closing the connection would keep the sender from reading the refusal.
             Frame::Fetched(_) if has_refused => {}
-            Frame::Fetch(Fetch::Copies(positions)) if connection.has_lists() => {
+            Frame::Fetch(Fetch::Copies(positions)) => {
                 let (snapshots, members) = (
                     shared.snapshots.clone(),
                     Arc::clone(shared.roster().configuration()),
@@ -161,7 +159,7 @@ pub(super) async fn receive(
                     blocking(move || transfer::copies(&snapshots, &members, from, &positions)).await?;
                 connection.write(&copies).await?;
             }
-            Frame::Fetch(Fetch::Snapshot { least }) if connection.has_lists() => {
+            Frame::Fetch(Fetch::Snapshot { least }) => {
                 answer_request(shared, &mut connection, from, least).await?;
                 return Err(ConnectionError::Closed);
             }
@@ -255,7 +253,7 @@ async fn answer_request(
     if sent.as_ref().is_err_and(ConnectionError::needs_new_snapshot) {
         shared.deliver.snapshot_damaged(id);
     }
-    sent.map(drop)
+    sent
 }
 
 /// Gives up transfers that nobody resumes, for as long as the node runs.

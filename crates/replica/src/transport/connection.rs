@@ -23,15 +23,15 @@ use tokio::net::TcpStream;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
-use super::TransportContext;
 use super::links::LinkStep;
 use super::plaintext::handshake_or_fall_back;
 use super::reach::{Hosts, Unreached};
-use crate::codec::frame::{self, MAX_FETCHED_BYTES, MAX_HANDSHAKE_BYTES};
-use crate::codec::{DecodeError, Frame, Hello, Refusal, StreamKind};
+use super::{TransportContext, unstated_release};
 use crate::tls::{
     CertificateWatch, HandshakeError, PeerCertificate, Security, Stream, is_plaintext, socket_of,
 };
+use quorate_node::codec::frame::{self, MAX_FETCHED_BYTES, MAX_HANDSHAKE_BYTES};
+use quorate_node::codec::{DecodeError, Frame, Hello, Refusal, StreamKind};
 
 /// The reason why a connection was not established, or ended.
 #[derive(Debug, thiserror::Error)]
@@ -194,8 +194,6 @@ pub(super) struct Connection {
     stream: Stream,
     /// The certificate that the other end showed, and whose key it has. It is checked again when files change.
     certificate: Option<CertificateWatch>,
-    /// The protocol version, as agreed in the handshake.
-    version: u32,
     inbound: BytesMut,
     outbound: BytesMut,
     /// True from [`Self::queue`] until those bytes are written and flushed.
@@ -209,7 +207,6 @@ impl Connection {
         Self {
             stream,
             certificate,
-            version: frame::OLDEST_VERSION,
             inbound: BytesMut::new(),
             outbound: BytesMut::new(),
             is_writing: false,
@@ -248,10 +245,11 @@ impl Connection {
         let hello = Frame::Hello(shared.admission().hello(to, kind));
         let answer = timeout(HANDSHAKE, connection.ask(&hello, MAX_HANDSHAKE_BYTES)).await;
         match answer.map_err(|_elapsed| ConnectionError::NoWelcome)?? {
-            Frame::Welcome(welcome) => {
+            Frame::Welcome(mut welcome) => {
+                if welcome.release.is_none() {
+                    welcome.release = unstated_release::find(shared, to, welcome.start, address).await?;
+                }
                 shared.check_welcome(to, &welcome).await?;
-                connection.version = welcome.version;
-                shared.links.note_version(to, welcome.version);
             }
             other => return Err(ConnectionError::Unexpected(other.name())),
         }
@@ -362,14 +360,18 @@ impl Connection {
             let checked = security.admit_as(hello.from, self.certificate(), &shared.roster());
             self.refuse_unless(checked).await?;
         }
+        let mut hello = *hello;
         if let Some(contact) = shared.roster().contacts().get(&hello.from)
             && hello.cluster == shared.identity.cluster
         {
             shared.hosts.note_caller(&contact.address, ip);
+            if hello.release.is_none() {
+                // A caller that cannot be asked is admitted, because it gets no message until this node has dialed it.
+                let found = unstated_release::find(shared, hello.from, hello.start, &contact.address).await;
+                hello.release = found.ok().flatten();
+            }
         }
-        let welcome = self.refuse_unless(shared.check_hello(hello).await).await?;
-        self.version = welcome.version;
-        shared.links.note_version(hello.from, welcome.version);
+        let welcome = self.refuse_unless(shared.check_hello(&hello).await).await?;
         self.fit_to(hello.stream)?;
         self.write(&Frame::Welcome(welcome)).await
     }
@@ -410,11 +412,11 @@ impl Connection {
     pub(super) async fn read_patiently(&mut self, silence: Duration) -> Result<Frame, ConnectionError> {
         loop {
             match self.next(MAX_FETCHED_BYTES)? {
-                Some(Frame::Receipt { .. }) if self.has_signals() => continue,
+                Some(Frame::Receipt { .. }) => continue,
                 Some(frame) => return Ok(frame),
                 None => {}
             }
-            if self.has_partial_frame() && self.has_signals() && self.told.elapsed() >= silence / 6 {
+            if self.has_partial_frame() && self.told.elapsed() >= silence / 6 {
                 self.told = Instant::now();
                 let bytes = self.inbound.len() as u64;
                 self.write(&Frame::Receipt { bytes }).await?;
@@ -427,30 +429,9 @@ impl Connection {
         is_plaintext(&self.stream)
     }
 
-    /// The version of the protocol. Valid after the handshake.
-    pub(super) fn version(&self) -> u32 {
-        self.version
-    }
-
     /// A frame that has arrived already. `None` if none is complete.
     pub(super) fn next(&mut self, max_body: usize) -> Result<Option<Frame>, ConnectionError> {
         Ok(frame::decode(&mut self.inbound, max_body)?)
-    }
-
-    /// True if both ends support pings. Valid after the handshake.
-    pub(super) fn has_pings(&self) -> bool {
-        self.version >= frame::PINGS_SINCE
-    }
-
-    /// True if both ends support lists of segments, and so requests for copies of records or for a snapshot. Valid
-    /// after the handshake.
-    pub(super) fn has_lists(&self) -> bool {
-        self.version >= frame::LISTS_SINCE
-    }
-
-    /// True if both ends support the stream of signals, and receipts. Valid after the handshake.
-    pub(super) fn has_signals(&self) -> bool {
-        self.version >= frame::SIGNALS_SINCE
     }
 
     /// True if a part of a frame has arrived, after all complete ones were taken.
@@ -462,7 +443,6 @@ impl Connection {
     /// and reads slowly, so it stays short only where nothing else watches the progress.
     fn fit_to(&self, kind: StreamKind) -> io::Result<()> {
         match kind {
-            StreamKind::Messages if !self.has_signals() => Ok(()),
             StreamKind::Signals => Ok(()),
             StreamKind::Messages | StreamKind::Bulk => set_write_timeout(socket_of(&self.stream), SLOW_PEER),
         }

@@ -22,11 +22,6 @@ impl PeerCredentials {
         let client_pair = config.tls_client_pair.clone();
         Self { tls, client_pair }
     }
-
-    /// Reads the files, for connections that never fall back to plaintext.
-    pub(super) fn dialer(&self) -> Result<PeerDialer, TlsError> {
-        PeerDialer::open(self, Plaintext::Refused)
-    }
 }
 
 impl From<Option<PeerTls>> for PeerCredentials {

@@ -14,9 +14,9 @@ use super::links::LinkStep;
 use super::roster::Contact;
 use super::send_queue::SendQueue;
 use super::{TransportContext, sending};
-use crate::codec::StreamKind;
 use crate::error::Stopped;
 use crate::startup::Severity;
+use quorate_node::codec::StreamKind;
 
 /// Sends the messages in `lane` to the peer `to`, and reconnects as needed, until the task is aborted.
 ///

@@ -8,7 +8,7 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use quorate_node::startup::{Introduced, Recognition};
+use quorate_node::startup::Introduced;
 use quorate_node::timeouts::HANDSHAKE;
 use quorate_raft::NodeId;
 use tokio::task::JoinSet;
@@ -18,12 +18,12 @@ use super::TransportContext;
 use super::connection::{Connection, ConnectionError};
 use super::off_loop::block_on;
 use super::reach::Unreached;
-use crate::codec::frame::{self, ClusterId, MAX_BODY_BYTES};
-use crate::codec::{Frame, Inquiry, Introduction, Refusal};
+use crate::PeerDialer;
 use crate::config::Config;
 use crate::storage::AtAddress;
-use crate::tls::{PeerTls, Security, TlsError};
-use crate::{PeerCredentials, PeerDialer};
+use crate::tls::{Security, TlsError};
+use quorate_node::codec::frame::{ClusterId, MAX_BODY_BYTES};
+use quorate_node::codec::{Frame, Inquiry, Introduction, Refusal};
 
 /// The reason why a node that is to join does not learn its id.
 #[derive(Debug, thiserror::Error)]
@@ -54,65 +54,8 @@ pub enum InquiryError {
     Nobody,
 }
 
-/// Asks `members`, one after another, for the id of the node at `address`. Blocks meanwhile.
-///
-/// # Errors
-/// If none of them knows it.
-pub fn inquire(members: &[String], address: &str) -> Result<Introduced, InquiryError> {
-    PeerCredentials::default().inquire(members, address)
-}
-
-/// Returns a member that remembers contact with a node at `address`, if there is one among `members`. If that
-/// node's directory is empty, it has lost its data. All members are asked at the same time; those that do not
-/// answer are ignored.
-///
-/// # Errors
-/// If the certificates for the connections cannot be used.
-pub fn find_previous_contact(
-    members: &[String],
-    address: &str,
-    tls: Option<&PeerTls>,
-) -> Result<Option<String>, InquiryError> {
-    let answers = PeerCredentials::from(tls.cloned())
-        .dialer()?
-        .answers(members, address);
-    let remembering = answers.into_iter().find(|(_, answer)| answer.was_here);
-    Ok(remembering.map(|(member, _)| member))
-}
-
-/// Asks all `members` at the same time what they know of the node at `address`, whose data directory is empty.
-/// Those that do not answer are ignored.
-///
-/// # Errors
-/// If the certificates for the connections cannot be used.
-pub fn recognize(
-    members: &[String],
-    address: &str,
-    tls: Option<&PeerTls>,
-) -> Result<Recognition, InquiryError> {
-    PeerCredentials::from(tls.cloned()).recognize(members, address)
-}
-
-impl PeerCredentials {
-    /// As [`crate::inquire`].
-    ///
-    /// # Errors
-    /// If no member knows the address, or the certificates cannot be used.
-    pub fn inquire(&self, members: &[String], address: &str) -> Result<Introduced, InquiryError> {
-        self.dialer()?.inquire(members, address)
-    }
-
-    /// As [`crate::recognize`].
-    ///
-    /// # Errors
-    /// If the certificates cannot be used.
-    pub fn recognize(&self, members: &[String], address: &str) -> Result<Recognition, InquiryError> {
-        Ok(self.dialer()?.recognize(members, address))
-    }
-}
-
 impl PeerDialer {
-    /// As [`crate::inquire`].
+    /// Asks `members`, one after another, for the id of the node at `address`. Blocks meanwhile.
     ///
     /// # Errors
     /// If no member knows the address.
@@ -136,20 +79,6 @@ impl PeerDialer {
             }
         }
         Err(error)
-    }
-
-    /// As [`crate::recognize`].
-    #[must_use]
-    pub fn recognize(&self, members: &[String], address: &str) -> Recognition {
-        let answers = self.answers(members, address);
-        let answers = Vec::from_iter(answers.iter().map(|(member, answer)| (member.as_str(), answer)));
-        Recognition::of(address, &answers)
-    }
-
-    fn answers(&self, members: &[String], address: &str) -> Answers {
-        let asking = ask_all(members, address, self);
-        // Without a runtime, no member can be reached.
-        block_on(asking).unwrap_or_default()
     }
 }
 
@@ -236,8 +165,6 @@ async fn ask_on(mut connection: Connection, address: &str) -> Result<Introductio
 /// Returns the inquiry for the member at `address`.
 pub(super) fn about(address: &str) -> Inquiry {
     Inquiry {
-        version: frame::VERSION,
-        oldest_version: frame::OLDEST_VERSION,
         address: address.to_owned(),
         rival: None,
         claimants: Vec::new(),
@@ -284,4 +211,4 @@ impl TransportContext {
 /// Covers the connection, the TLS handshake and the answer.
 pub const INQUIRY_TIMEOUT: Duration = HANDSHAKE.saturating_mul(3);
 /// The time for asking a caller's address who is there. The caller waits for [`HANDSHAKE`] meanwhile.
-const CALL_BACK: Duration = HANDSHAKE.saturating_sub(Duration::from_secs(1));
+pub(super) const CALL_BACK: Duration = HANDSHAKE.saturating_sub(Duration::from_secs(1));

@@ -16,8 +16,8 @@ use tokio::sync::watch;
 
 use super::connection::Connection;
 use super::roster::Roster;
-use crate::codec::StartRecord;
-use crate::codec::frame::{MAX_REPORT_BYTES, SIGNALS_SINCE};
+use quorate_node::codec::StartRecord;
+use quorate_node::codec::frame::MAX_REPORT_BYTES;
 
 /// The links to all peers.
 pub(crate) struct Links {
@@ -35,8 +35,6 @@ pub(crate) struct Link {
     pub(crate) report: Option<(Bytes, Instant)>,
     /// The latest time at which bytes of the peer's messages were known to arrive. Health takes it as a sign of life.
     pub(crate) heard: Option<Instant>,
-    /// False if the peer's release sends no reports. `None` before the first handshake.
-    pub(crate) has_reports: Option<bool>,
     /// The state of this node's stream of messages to the peer.
     pub(crate) state: LinkState,
     /// True if that stream was unencrypted when it was last connected.
@@ -150,11 +148,6 @@ impl Links {
 
     pub(super) fn note_heard(&self, peer: NodeId) {
         self.change(peer, |link| link.heard = Some(Instant::now()));
-    }
-
-    /// Notes a successful handshake, and the version of the protocol that it agreed on.
-    pub(super) fn note_version(&self, peer: NodeId, version: u32) {
-        self.change(peer, |link| link.has_reports = Some(version >= SIGNALS_SINCE));
     }
 
     /// Notes the start that a peer has reported in a handshake.

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_node::admission::{Admission, Need, Objection};
-use quorate_node::codec::Origin;
+use quorate_node::codec::{Hello, Incarnation, Origin, Refusal, StartRecord, Welcome};
 use quorate_node::storage::origin;
 use quorate_raft::message::{RequestPreVote, RequestVote};
 use quorate_raft::{Envelope, Message, NodeId};
@@ -27,7 +27,6 @@ use tokio::sync::{Notify, Semaphore};
 use super::TransportContext;
 use super::inquiry::find_start;
 use super::roster::Roster;
-use crate::codec::{Hello, Incarnation, Refusal, StartRecord, Welcome};
 use crate::storage::{AtAddress, KnownPeers, OldCopy, ProgressFile, StorageError};
 
 /// The state of the checks that detect an outdated data directory, here or on a peer.
@@ -182,6 +181,7 @@ impl TransportContext {
                 Err(Objection::Need(Need::Record(seen))) => self.record(peer, seen).await?,
                 Err(Objection::Need(Need::SaveOrigin(origin))) => self.save_origin(origin).await?,
                 Err(Objection::Origin(error)) => return Err(Refusal::because(error.to_string())),
+                Err(Objection::TooOld(error)) => return Err(Refusal::because(error.to_string())),
                 Err(Objection::Misdirected(refusal)) => return Err(refusal),
                 Err(Objection::Stranger(refusal)) => {
                     self.later_members.note_stranger();

@@ -7,8 +7,8 @@
 //! - Pings on the stream of messages measure whether and how fast the other end answers.
 //! - Messages may be lost: a queue that is full or has no connection drops them. Within a connection their order
 //!   is kept.
-//! - A connection begins with a handshake. A node of another cluster, for another node, or without a common
-//!   protocol version is refused with the reason.
+//! - A connection begins with a handshake. A node of another cluster, for another node, or with a release that
+//!   is too old is refused with the reason.
 //! - A peer that misbehaves only loses its connection. This node ends because of its peers in these cases:
 //!   more than half of the other voters say that it was removed, one of them knows that its data directory is
 //!   outdated (see `memory`), a survivor has begun a new cluster while this node has no leader, or a term has a second
@@ -49,6 +49,7 @@ mod send_queue;
 mod sending;
 mod signals;
 pub(crate) mod snapshot_repair;
+mod unstated_release;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
@@ -59,7 +60,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_connections::{ConnectionLimits, LogThrottle, SharedLimit};
 use quorate_node::admission::Admission;
-use quorate_node::codec::Origin;
+use quorate_node::codec::{Incarnation, Origin, Refusal};
 use quorate_node::founding::Founding;
 use quorate_node::health::import_finding;
 use quorate_node::timeouts::LOG_PERIOD;
@@ -69,13 +70,12 @@ use quorate_wal::Disk;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 
-use crate::codec::{Incarnation, Refusal};
 use crate::config::{Config, Host, Observer};
 use crate::error::{StartError, Stopped};
 use crate::storage::{Identity, KnownPeers, ProgressFile, Snapshots};
 use crate::tls::Security;
 use credentials::PeerDialer;
-pub use inquiry::{InquiryError, find_previous_contact, inquire, recognize};
+pub use inquiry::InquiryError;
 pub(crate) use links::{Link, LinkState, LinkStep, Links};
 use memory::StartChecks;
 use off_loop::OffLoop;
@@ -193,6 +193,7 @@ struct TransportContext {
     requests: Arc<Requests>,
     /// The addresses of the peers' hosts.
     hosts: reach::Hosts,
+    releases: unstated_release::KnownReleases,
     /// Throttles log lines by peer and reason. All non-members together count as one peer.
     complaints: LogThrottle<(Option<NodeId>, String)>,
     /// Throttles log lines about non-members, whose arbitrary input could otherwise fill up `complaints`.
@@ -451,6 +452,7 @@ impl Transport {
             links,
             requests,
             hosts: reach::Hosts::default(),
+            releases: unstated_release::KnownReleases::default(),
             complaints: LogThrottle::once_in(LOG_PERIOD),
             strangers: LogThrottle::once_in(LOG_PERIOD),
             security,

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::connection::{Connection, ConnectionError};
-use crate::codec::Frame;
+use super::connection::ConnectionError;
+use quorate_node::codec::Frame;
 
-/// The pings on one stream. A peer whose protocol version has no pings is sent none.
+/// The pings on one stream.
 pub(super) struct Pings {
-    /// The time of the next ping. `None` if the peer does not support pings.
-    due: Option<Instant>,
+    /// The time of the next ping.
+    due: Instant,
     number: u64,
     /// The time at which the last ping was sent. `None` once it is answered.
     sent: Option<Instant>,
@@ -21,9 +21,9 @@ pub(super) struct Pings {
 
 impl Pings {
     /// The pings on a new connection. The first one is due at once.
-    pub(super) fn on(connection: &Connection) -> Self {
+    pub(super) fn new(now: Instant) -> Self {
         Self {
-            due: connection.has_pings().then(Instant::now),
+            due: now,
             number: 0,
             sent: None,
         }
@@ -31,8 +31,10 @@ impl Pings {
 
     /// The ping to be sent now, or `None` if none is due or the last one is unanswered.
     pub(super) fn next(&mut self, now: Instant) -> Option<Frame> {
-        self.due.filter(|due| *due <= now)?;
-        self.due = Some(now + EVERY);
+        if now < self.due {
+            return None;
+        }
+        self.due = now + EVERY;
         if self.sent.is_some() {
             return None;
         }
@@ -61,15 +63,11 @@ mod tests {
     #[test]
     fn a_ping_waits_for_the_answer_to_the_one_before() {
         let start = Instant::now();
-        let mut pings = Pings {
-            due: Some(start),
-            number: 0,
-            sent: None,
-        };
+        let mut pings = Pings::new(start);
         let ping = |number| Some(Frame::Ping { number });
         let pong = |number| Frame::Pong { number };
         assert_eq!(pings.next(start), ping(1));
-        assert_eq!(pings.due, Some(start + EVERY));
+        assert_eq!(pings.due, start + EVERY);
         assert_eq!(pings.next(start + EVERY), None);
         let answered = pings.answered(&pong(1), start + EVERY * 3 / 2);
         assert_eq!(answered.unwrap(), EVERY * 3 / 2);
@@ -84,11 +82,7 @@ mod tests {
             (true, Frame::Pong { number: 2 }),
             (true, Frame::SnapshotDone),
         ] {
-            let mut pings = Pings {
-                due: Some(now),
-                number: 0,
-                sent: None,
-            };
+            let mut pings = Pings::new(now);
             if asked {
                 pings.next(now);
             }

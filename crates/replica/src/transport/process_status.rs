@@ -19,13 +19,13 @@ use super::PeerListener;
 use super::connection::{Connection, ConnectionError};
 use super::recovery::call;
 use crate::PeerDialer;
-use crate::codec::frame::{ClusterId, MAX_HANDSHAKE_BYTES};
-use crate::codec::{Frame, Refusal};
 use crate::local::LocalProcess;
 use crate::recovery::Gate;
 use crate::startup::Severity;
 use crate::tls::Security;
 use quorate_connections::LogThrottle;
+use quorate_node::codec::frame::{ClusterId, MAX_HANDSHAKE_BYTES};
+use quorate_node::codec::{Frame, Refusal};
 
 /// Asks other processes for their status.
 #[derive(Clone)]
@@ -110,10 +110,7 @@ async fn ask_process(address: &str, security: Option<&Security>) -> Result<Answe
     data.map(Answer::Held).ok_or(ConnectionError::Closed)
 }
 
-pub(super) async fn ask_one(
-    address: &str,
-    security: Option<&Security>,
-) -> Result<ProcessStatus, ConnectionError> {
+async fn ask_one(address: &str, security: Option<&Security>) -> Result<ProcessStatus, ConnectionError> {
     let mut connection = Connection::connect_once(address, security).await?;
     let question = Frame::Request(Bytes::from_static(STATUS_REQUEST));
     match connection.ask(&question, MAX_ANSWER_BYTES).await? {

@@ -106,8 +106,8 @@ impl Hosts {
 
     /// Notes that the peer which listens at `address` has connected from `ip`.
     pub(super) fn note_caller(&self, address: &str, ip: IpAddr) {
-        let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
-        let caller = port.map(|port| SocketAddr::new(ip.to_canonical(), port));
+        let caller = quorate_node::address::split_address(address)
+            .map(|(_, port)| SocketAddr::new(ip.to_canonical(), port));
         self.host(address).send_modify(|host| host.caller = caller);
     }
 

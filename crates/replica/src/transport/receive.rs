@@ -12,8 +12,8 @@ use super::TransportContext;
 use super::connection::{Connection, ConnectionError};
 use super::sending::TICKS;
 use super::signals::REPORT_EVERY;
-use crate::codec::Frame;
-use crate::codec::frame::{MAX_BODY_BYTES, MAX_HANDSHAKE_BYTES};
+use quorate_node::codec::Frame;
+use quorate_node::codec::frame::{MAX_BODY_BYTES, MAX_HANDSHAKE_BYTES};
 
 /// Receives messages until the connection ends, and tells the sender how far they have arrived.
 pub(super) async fn messages(
@@ -90,10 +90,7 @@ async fn send_receipt(
     if connection.has_partial_frame() {
         shared.deliver.peer_busy(from);
     }
-    match connection.has_signals() {
-        true => connection.write(&Frame::Receipt { bytes }).await,
-        false => Ok(()),
-    }
+    connection.write(&Frame::Receipt { bytes }).await
 }
 
 /// Decodes all complete messages. Returns the number of the ping to be answered: the last one, if there are
@@ -108,7 +105,7 @@ fn decode_messages(
     while let Some(frame) = connection.next(MAX_BODY_BYTES)? {
         match frame {
             Frame::Message(envelope) => envelopes.push(shared.check_message(envelope, from)?),
-            Frame::Ping { number } if connection.has_pings() => ping = Some(number),
+            Frame::Ping { number } => ping = Some(number),
             other => return Err(ConnectionError::Unexpected(other.name())),
         }
     }

@@ -11,9 +11,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::connection::{Connection, ConnectionError};
 use super::reach::{Hosts, Unreached};
 use super::roster::host_of;
-use super::{inquiry, process_status};
-use crate::codec::Frame;
 use crate::tls::Security;
+use quorate_node::codec::Frame;
 
 /// The reason why a recovery request has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -133,10 +132,4 @@ pub(crate) async fn call_by(
         )),
         Err(_elapsed) => Err(CallError::Silent),
     }
-}
-
-/// True if the process at `address` answers a request that release 0.2.1 supports. The caller sets the time limit.
-pub(crate) async fn answers_older_requests(address: &str, security: Option<&Security>) -> bool {
-    inquiry::ask(address, "", security).await.is_ok()
-        || process_status::ask_one(address, security).await.is_ok()
 }

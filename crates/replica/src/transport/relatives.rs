@@ -15,8 +15,8 @@ use tokio::time::timeout;
 
 use super::connection::Connection;
 use super::{LinkState, LinkStep, TransportContext, inquiry};
-use crate::codec::{Inquiry, Introduction};
 use crate::error::Stopped;
+use quorate_node::codec::{Inquiry, Introduction};
 
 /// Runs until the node stops.
 pub(super) async fn watch(shared: Arc<TransportContext>) {
@@ -161,7 +161,7 @@ pub(super) async fn handle_claim(shared: &TransportContext, inquiry: &Inquiry) {
     let _ = stopped.await;
 }
 
-/// Releases up to 0.2.1 report only their cluster ID, so they may have any number of writes.
+/// A peer that does not describe its data may have any number of writes.
 fn provenance_of(answer: &Introduction) -> Provenance {
     match Provenance::of(answer) {
         Some(provenance) => provenance,

@@ -12,9 +12,9 @@ use tokio::time::timeout;
 
 use super::connection::ConnectionError;
 use super::{TransportContext, bulk};
-use crate::codec::{Fetch, Frame};
-use crate::segments::Wanted;
+use crate::machine::segments::Wanted;
 use crate::threads::Fetcher;
+use quorate_node::codec::{Fetch, Frame};
 
 /// Records that a thread waits for.
 pub(super) struct Request {
@@ -75,9 +75,6 @@ async fn ask(
     wanted: &Wanted,
 ) -> Result<Vec<Bytes>, ConnectionError> {
     let mut connection = timeout(COPY_SILENCE, bulk::dial(shared, peer)).await??;
-    if !connection.has_lists() {
-        return Ok(Vec::new());
-    }
     connection
         .write(&Frame::Fetch(Fetch::Copies(wanted.missing())))
         .await?;

@@ -19,13 +19,13 @@ use tokio::time::timeout;
 use super::connection::{Connection, ConnectionError};
 use super::roster::Roster;
 use super::{LinkState, Links, TransportContext, bulk};
-use crate::codec::frame::{MAX_BODY_BYTES, REQUESTS_SINCE};
-use crate::codec::{Frame, Refusal};
 use crate::machine::Machine;
 use crate::recovery::Gate;
 use crate::replica::Replica;
 use crate::tls::Security;
 use crate::{Config, PeerDialer};
+use quorate_node::codec::frame::MAX_BODY_BYTES;
+use quorate_node::codec::{Frame, Refusal};
 
 impl<M: Machine> Replica<M> {
     /// Sends a request to the program on another member, and returns its response. The caller sets the time limit.
@@ -76,8 +76,6 @@ enum RequestError {
     TooManyPending,
     #[error("the peer is not a member of the cluster")]
     NotAMember,
-    #[error("the peer runs an older release that does not support this request")]
-    Unsupported,
     /// The connection for Raft messages is down, with this error message.
     #[error("{0}")]
     LinkDown(String),
@@ -254,9 +252,6 @@ async fn exchange(
         return Ok(response);
     }
     let connection = bulk::dial(shared, peer).await?;
-    if connection.version() < REQUESTS_SINCE {
-        return Err(RequestError::Unsupported);
-    }
     Ok(exchange_on(connection, pool, &request).await?)
 }
 

@@ -21,9 +21,7 @@ pub(crate) fn settings(config: &Config) -> BTreeMap<NodeId, Contact> {
 
 /// The host in `host:port`, without brackets.
 pub(crate) fn host_of(address: &str) -> &str {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    inner.unwrap_or(host)
+    quorate_node::address::split_address(address).map_or(address, |(host, _)| host)
 }
 
 #[cfg(test)]

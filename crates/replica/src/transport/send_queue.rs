@@ -23,7 +23,7 @@ struct State {
     connected: bool,
     envelopes: Vec<Envelope>,
     bytes: u64,
-    /// The bytes that were sent and have not arrived. `None` if the peer sends no receipts.
+    /// The bytes that were sent and have not arrived. `None` before the first connection.
     backlog: Option<Backlog>,
     /// The messages that overtake the others. `None` without a stream of signals.
     signals: Option<Vec<Envelope>>,
@@ -101,9 +101,9 @@ impl SendQueue {
     }
 
     /// Notes that there is a connection: messages can be added from now on.
-    pub(super) fn connect(&self, backlog: Option<Backlog>) {
+    pub(super) fn connect(&self, backlog: Backlog) {
         let mut state = self.state.lock();
-        (state.connected, state.backlog) = (true, backlog);
+        (state.connected, state.backlog) = (true, Some(backlog));
     }
 
     /// Notes that there is a stream of signals.
@@ -116,7 +116,7 @@ impl SendQueue {
         self.state.lock().signals = None;
     }
 
-    /// Calls `act` with the backlog of the connection, if the peer sends receipts.
+    /// Calls `act` with the backlog of the connection, if there has been one.
     pub(super) fn with_backlog<T>(&self, act: impl FnOnce(&mut Backlog) -> T) -> Option<T> {
         self.state.lock().backlog.as_mut().map(act)
     }
@@ -196,7 +196,7 @@ mod tests {
         let lane = SendQueue::new(1000);
         assert!(!lane.push(envelope(1)));
         assert_eq!(waiting(&lane), 0);
-        lane.connect(None);
+        lane.connect(Backlog::new(8));
         assert!(lane.push(envelope(1)));
         assert_eq!(waiting(&lane), 1);
         assert_eq!(lane.disconnect(), 1);
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn what_exceeds_the_bound_is_dropped_but_for_one_alone() {
         let lane = SendQueue::new(300);
-        lane.connect(None);
+        lane.connect(Backlog::new(8));
         assert!(lane.push(envelope(1000)));
         assert_eq!(waiting(&lane), 1);
         assert!(!lane.push(envelope(1)));
@@ -216,7 +216,7 @@ mod tests {
     #[tokio::test]
     async fn all_that_waits_is_taken_at_once() {
         let lane = SendQueue::new(1000);
-        lane.connect(None);
+        lane.connect(Backlog::new(8));
         lane.push(envelope(1));
         lane.push(envelope(2));
         let mut batch = Vec::new();

@@ -16,8 +16,8 @@ use super::connection::{Connection, ConnectionError, Exchanged};
 use super::ping::Pings;
 use super::send_queue::SendQueue;
 use super::{TransportContext, signals};
-use crate::codec::Frame;
-use crate::codec::frame::{self, MAX_HANDSHAKE_BYTES};
+use quorate_node::codec::Frame;
+use quorate_node::codec::frame::{self, MAX_HANDSHAKE_BYTES};
 
 /// Sends the messages in `lane` until the connection ends, and returns the reason.
 pub(super) async fn run(
@@ -29,21 +29,19 @@ pub(super) async fn run(
 ) -> ConnectionError {
     // The task ends when this is dropped.
     let mut signals = JoinSet::new();
-    if connection.has_signals() {
-        signals.spawn(signals::run(
-            Arc::clone(shared),
-            to,
-            address.to_owned(),
-            Arc::clone(lane),
-        ));
-    }
-    lane.connect(connection.has_signals().then(|| Backlog::new(TICKS)));
+    signals.spawn(signals::run(
+        Arc::clone(shared),
+        to,
+        address.to_owned(),
+        Arc::clone(lane),
+    ));
+    lane.connect(Backlog::new(TICKS));
     shared.observe(|observer| observer.connected(to));
     let mut sending = Sending {
         shared,
         to,
         lane,
-        pings: Pings::on(&connection),
+        pings: Pings::new(Instant::now()),
         connection,
         batch: Vec::new(),
         encoded: 0,
@@ -105,7 +103,7 @@ impl Sending<'_> {
     fn hear(&mut self) -> Result<(), ConnectionError> {
         while let Some(frame) = self.connection.next(MAX_HANDSHAKE_BYTES)? {
             match frame {
-                Frame::Receipt { bytes } if self.connection.has_signals() => {
+                Frame::Receipt { bytes } => {
                     self.lane.with_backlog(|backlog| backlog.on_receipt(bytes));
                 }
                 frame => {

@@ -14,7 +14,7 @@ use super::TransportContext;
 use super::connection::{Connection, ConnectionError, Exchanged};
 use super::dial::Backoff;
 use super::send_queue::SendQueue;
-use crate::codec::{Frame, StreamKind, frame};
+use quorate_node::codec::{Frame, StreamKind, frame};
 
 /// Keeps a stream of signals to a peer. Returns if the link seems cut, so that the stream of messages is replaced too.
 pub(super) async fn run(

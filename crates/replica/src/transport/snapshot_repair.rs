@@ -24,10 +24,10 @@ use tokio::sync::mpsc;
 use super::connection::ConnectionError;
 use super::off_loop::block_on;
 use super::{Deliver, PeerListener, Transport, TransportContext, TransportParts, bulk};
-use crate::codec::{Fetch, Frame, Refusal};
 use crate::config::Config;
 use crate::error::{StartError, Stopped};
 use crate::storage::SnapshotRepair;
+use quorate_node::codec::{Fetch, Frame};
 
 /// Asks the other members until one has sent a snapshot, or the timeout ends. Blocks meanwhile.
 pub(crate) fn fetch(
@@ -131,12 +131,6 @@ async fn ask(
 
 async fn receive(shared: &TransportContext, peer: NodeId, least: Index) -> Result<(), ConnectionError> {
     let mut connection = bulk::dial(shared, peer).await?;
-    if !connection.has_lists() {
-        return Err(Refusal::because(
-            "the peer runs an older release that does not support snapshot requests",
-        )
-        .into());
-    }
     connection.write(&Frame::Fetch(Fetch::Snapshot { least })).await?;
     let offer = connection.read_patiently(SLOW_PEER).await?;
     bulk::take(shared, &mut connection, shared.stream(peer, Some(least)), offer).await?;

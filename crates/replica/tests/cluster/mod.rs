@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::common::{Cluster, Journal, assert_says, eventually, small_snapshots, until, until_status};
-use quorate::{Config, Event, NodeId, Observer, ProposeError, Rejection, RoleKind, StartError, Stopped};
+use quorate::raft::{Event, Rejection, RoleKind};
+use quorate::{Config, NodeId, Observer, ProposeError, StartError, Stopped};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_from_every_node_are_read_at_every_node() {

@@ -5,8 +5,8 @@ use std::net::TcpStream;
 
 use bytes::BytesMut;
 use quorate::NodeId;
-use quorate::codec::frame::{self, ClusterId, MAX_BODY_BYTES};
-use quorate::codec::{Frame, Hello, Incarnation, Inquiry, StreamKind};
+use quorate_node::codec::frame::{self, ClusterId, MAX_BODY_BYTES};
+use quorate_node::codec::{Frame, Hello, Incarnation, Inquiry, StreamKind};
 
 use super::TIMEOUT;
 
@@ -80,8 +80,7 @@ pub(crate) fn encoded(frame: &Frame) -> BytesMut {
 /// The handshake of node 2 with node 1, from another data directory.
 pub(crate) fn hello() -> Hello {
     Hello {
-        version: frame::VERSION,
-        oldest_version: frame::OLDEST_VERSION,
+        release: Some(quorate_node::codec::Release::OWN),
         cluster: ClusterId(1),
         from: NodeId(2),
         to: NodeId(1),
@@ -97,8 +96,6 @@ pub(crate) fn inquiry() -> Frame {
     Frame::Inquiry(Inquiry {
         rival: None,
         claimants: Vec::new(),
-        version: frame::VERSION,
-        oldest_version: frame::OLDEST_VERSION,
         address: String::new(),
     })
 }

@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
-use quorate::{Config, Machine, NodeId, ProposeError, Replica, StateMachine, Status, Typed};
+use quorate::raft::Status;
+use quorate::{Config, Machine, NodeId, ProposeError, Replica, StateMachine, Typed};
 use quorate_wal::Disk;
 use serde::{Deserialize, Serialize};
 

@@ -100,13 +100,12 @@ fn origins_and_engine_versions_match_the_golden_file() {
     let mut text = String::new();
     for origin in [Origin::Undecided, Origin::Empty, Origin::Import(0xfeed)] {
         let hello = Hello {
-            version: 5,
-            oldest_version: 1,
+            release: None,
             origin,
             ..hello()
         };
         let welcome = Welcome {
-            version: 5,
+            release: None,
             incarnation: hello.incarnation,
             start: None,
             origin,

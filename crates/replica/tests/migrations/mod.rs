@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 use quorate::backup::RehearsalError;
-use quorate::machine::{ApplyError, EncodeError, RestoreError, SnapshotError};
+use quorate::machine::{ApplyError, EncodeError, Large, RestoreError, SnapshotError};
+use quorate::raft::{EntryId, Rejection};
 use quorate::{
-    Config, Context, EntryId, Large, LargeStateMachine, Machine, MigrationError, ProposeError, Rejection,
-    Replica, ReplicaOf, SessionLimits, StateMachine, Stopped, Stored, Values,
+    Config, Context, LargeStateMachine, Machine, MigrationError, ProposeError, Replica, ReplicaOf,
+    SessionLimits, StateMachine, Stopped, Stored, Values,
 };
 use quorate_sim::{Random, Simulation};
 use serde::{Deserialize, Serialize};

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::{EntryId, Index, Machine, NodeId, StateMachine, Term, Typed};
+use quorate::raft::{EntryId, Index, Term};
+use quorate::{Machine, NodeId, StateMachine, Typed};
 use quorate_node::application::describe;
 use quorate_node::application::supervisor::Notices;
 use quorate_node::contract::{Supervise, Tick, pinned_index};

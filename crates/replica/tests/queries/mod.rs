@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
+use quorate::raft::Rejection;
 use quorate::{
-    Cancellation, Config, Consistency, LocalNetwork, ProposeError, QueryTask, ReadError, Rejection,
-    ReplicaWithSessions, SessionLimits, SessionOf, SetupWithSessions, StateMachine, Stopped,
+    Cancellation, Config, Consistency, LocalNetwork, ProposeError, QueryTask, ReadError, ReplicaWithSessions,
+    SessionLimits, SessionOf, SetupWithSessions, StateMachine, Stopped,
 };
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{ClientConfig, ClientError, ClientOf, ClientPort, LocalNetwork, RoleKind};
+use quorate::raft::RoleKind;
+use quorate::{ClientConfig, ClientError, ClientOf, ClientPort, LocalNetwork};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;

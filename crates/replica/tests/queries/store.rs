@@ -7,12 +7,13 @@ use std::time::Duration;
 use std::{fs, io};
 
 use parking_lot::Mutex;
-use quorate::apply::{Applier, ApplyTask, Reading, Respond};
+use quorate::raft::{EntryId, Term};
 use quorate::store::{Checkpoint, Durability, Row, Store};
 use quorate::{
-    Consistency, Context, Entry, EntryId, LocalNetwork, Machine, NodeId, Payload, QueryTask, ReadError,
-    SessionLimits, StateMachine, Term, Typed,
+    Consistency, Context, Entry, LocalNetwork, Machine, NodeId, Payload, QueryTask, ReadError, SessionLimits,
+    StateMachine, Typed,
 };
+use quorate_node::apply::{Applier, ApplyTask, Reading, Respond};
 use quorate_node::contract::Tick;
 use quorate_sim::Simulation;
 use serde::{Deserialize, Serialize};

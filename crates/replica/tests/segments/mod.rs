@@ -12,8 +12,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 
 use crate::common::{LOG, TIMEOUT, eventually, logged, until};
-use quorate::segments::Usage;
-use quorate::storage::{OfflineDirectory, RESTORED, Snapshots, make_self_contained};
+use quorate::machine::segments::Usage;
+use quorate::storage::{OfflineDirectory, RESTORED, Snapshots};
 use quorate::{Config, LocalNetwork, ProposeError, Replica};
 use quorate_wal::{Disk, DiskOp, MemDisk};
 use relay::Relay;
@@ -197,19 +197,6 @@ async fn a_new_member_catches_up_while_the_others_write_and_make_snapshots() {
 }
 
 #[tokio::test]
-async fn a_peer_of_protocol_2_gets_an_export_and_makes_a_list_of_it() {
-    let [first, second, mut old] = cluster(2).await;
-    old.relay.is_old.store(true, Relaxed);
-    old.relay.breaks_after.store(400, Relaxed);
-    write(first.node(), (1000, 1)).await;
-    snapshot(&[first.node(), second.node()]).await;
-    old.start();
-    assert_eq!(count(old.node()).await, 1000);
-    assert!(old.relay.chunks.load(Relaxed) > 1000 && old.relay.fetched_bytes.load(Relaxed) == 0);
-    old.stores(1000).await;
-}
-
-#[tokio::test]
 async fn rot_and_lost_files_are_repaired_from_the_others() {
     let [mut member, second, _third] = cluster(3).await;
     write(second.node(), (300, 1)).await;
@@ -312,11 +299,10 @@ async fn a_local_network_brings_lists_too() {
 }
 
 #[tokio::test]
-async fn a_directory_is_filled_read_offline_and_made_self_contained() {
+async fn a_directory_is_filled_read_offline_and_started() {
     let ([member], directory) = (cluster(0).await, tempfile::tempdir().unwrap());
     let (path, config) = (directory.path(), member.config.data_dir(directory.path()));
-    assert!(make_self_contained::<Shelf>(path).is_err());
-    quorate::bootstrap_with_segments(&config, &[], OPTIONS, |segments| {
+    quorate::machine::bootstrap_with_segments(&config, &[], OPTIONS, |segments| {
         for number in 1..=1000 {
             segments.append(at(number), record(number)).unwrap();
             assert!(segments.usage().waiting_bytes <= OPTIONS.waiting_limit);
@@ -341,8 +327,6 @@ async fn a_directory_is_filled_read_offline_and_made_self_contained() {
         let node = Replica::start(config.clone(), shelf()).unwrap();
         assert_eq!(count(&node).await, 1000);
         snapshot(&[&node]).await;
-        assert!(make_self_contained::<Shelf>(path).is_err(), "it is in use");
         node.shutdown().await;
-        assert!(make_self_contained::<Shelf>(path).unwrap() && !path.join("segments").exists());
     }
 }

@@ -1,21 +1,18 @@
-//! A relay in front of a node. It counts, breaks transfers, and can make the dialer seem old.
+//! A relay in front of a node. It counts the parts of snapshots, and breaks transfers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::BytesMut;
-use quorate::codec::{Frame, frame};
+use quorate_node::codec::{Frame, frame};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 #[derive(Default)]
 pub(crate) struct Relay {
-    /// Connections agree on protocol 2.
-    pub(crate) is_old: AtomicBool,
     /// A connection is closed after this many parts of a snapshot. 0: never.
     pub(crate) breaks_after: AtomicUsize,
     pub(crate) breaks: AtomicUsize,
-    pub(crate) chunks: AtomicUsize,
     pub(crate) fetched_bytes: AtomicUsize,
 }
 
@@ -43,8 +40,8 @@ impl Relay {
         let forth = async {
             let (mut inbound, mut outbound, mut parts) = (BytesMut::new(), BytesMut::new(), 0);
             while from_dialer.read_buf(&mut inbound).await? > 0 {
-                while let Some(mut frame) = frame::decode(&mut inbound, frame::MAX_BODY_BYTES).unwrap() {
-                    parts += usize::from(self.note(&mut frame));
+                while let Some(frame) = frame::decode(&mut inbound, frame::MAX_BODY_BYTES).unwrap() {
+                    parts += usize::from(self.note(&frame));
                     frame::encode(&frame, &mut outbound);
                     to_node.write_all_buf(&mut outbound).await?;
                     if parts > 0 && parts == self.breaks_after.load(Relaxed) {
@@ -62,16 +59,10 @@ impl Relay {
     }
 
     /// Returns true for a part of a snapshot.
-    fn note(&self, frame: &mut Frame) -> bool {
-        if let Frame::Hello(hello) = frame
-            && self.is_old.load(Relaxed)
-        {
-            hello.version = 2;
-        } else if let Frame::Fetched(parts) = frame {
+    fn note(&self, frame: &Frame) -> bool {
+        if let Frame::Fetched(parts) = frame {
             self.fetched_bytes
                 .fetch_add(parts.iter().map(bytes::Bytes::len).sum(), Relaxed);
-        } else if let Frame::SnapshotChunk { .. } = frame {
-            self.chunks.fetch_add(1, Relaxed);
         }
         matches!(frame, Frame::Fetched(_) | Frame::SnapshotChunk { .. })
     }

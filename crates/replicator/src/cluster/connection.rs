@@ -4,7 +4,6 @@
 //! that opening a connection does not prolong the pause of a cutover.
 
 use super::{Cluster, READ, probe};
-use crate::data::users::FOLLOWER;
 use crate::{Address, Error, Result, Service, Token, staggered};
 use futures::StreamExt;
 use prost::Message;
@@ -58,10 +57,7 @@ impl Cluster {
                 return Err(error.clone());
             }
             let connected = Box::pin(self.connect()).await;
-            // A fence without proxies changes the valid credentials, so a rejection may be outdated immediately.
-            if let Err(error @ Error::Login { .. }) = &connected
-                && !self.may_have_fence_user
-            {
+            if let Err(error @ Error::Login { .. }) = &connected {
                 self.rejection.replace(Some((Instant::now(), error.clone())));
             }
             *current = Some(Rc::new(connected?));
@@ -144,16 +140,10 @@ impl Cluster {
                 outcome => return outcome,
             }
         }
-        let reason = match self.log_in_as(address, channel.clone(), None).await {
+        let reason = match self.authenticate(address, channel).await {
             Err(Error::Login { reason, .. }) => reason,
             outcome => return outcome,
         };
-        if self.may_have_fence_user {
-            match self.log_in_as(address, channel, Some((FOLLOWER, FOLLOWER))).await {
-                Err(Error::Login { .. }) => {}
-                outcome => return outcome,
-            }
-        }
         let (password, certificate) = self.connector.login_flags();
         let remedy = if reason.contains(EtcdError::AuthFailed.message()) {
             format!("check the user name and password in {password}, and use a user with the root role")
@@ -166,13 +156,8 @@ impl Cluster {
         })
     }
 
-    async fn log_in_as(
-        &self,
-        address: &Address,
-        channel: Channel,
-        user: Option<(&str, &str)>,
-    ) -> Result<Connection> {
-        let login = self.connector.log_in(channel.clone(), user);
+    async fn authenticate(&self, address: &Address, channel: Channel) -> Result<Connection> {
+        let login = self.connector.log_in(channel.clone());
         let token = timeout(self.connector.request_timeout(), login).await;
         let token = token.map_err(|_| self.unreachable("the login timed out".to_owned()))?;
         let token = token.map_err(|status| Error::of_status(self.side, &status))?;
@@ -212,11 +197,9 @@ impl Cluster {
     async fn detect_etcd(&self, connection: &Connection) -> Result<bool> {
         match self.send(connection, READ, Vec::new()).await {
             Ok(_) => Ok(false),
-            // Earlier releases of Quorate respond with "unknown method".
             Err(error) if error.is_unknown_service() && self.side == Side::Old => Ok(true),
             Err(error) if error.is_unimplemented() => Err(Error::Configuration(format!(
-                "{self} is not Quorate 0.2.1 or later; check that --endpoints refers to Quorate and not to \
-                 etcd, and upgrade an earlier Quorate release first"
+                "{self} is not Quorate; check that --endpoints refers to Quorate and not to etcd"
             ))),
             Err(error) => Err(error),
         }

@@ -47,8 +47,6 @@ pub struct Cluster {
     needs_login: Cell<bool>,
     /// The last rejection of the credentials, with its time.
     rejection: RefCell<Option<(Instant, Error)>>,
-    /// True if a fence without proxies may have enabled authentication, with a user for the replicator.
-    pub(crate) may_have_fence_user: bool,
     connection: Mutex<Option<Rc<Connection>>>,
     /// The client for the leader, with its member ID.
     leader: RefCell<Option<(u64, Rc<Cluster>)>>,
@@ -79,7 +77,6 @@ impl Cluster {
             token: Rc::default(),
             needs_login: Cell::new(true),
             rejection: RefCell::default(),
-            may_have_fence_user: false,
             connection: Mutex::default(),
             leader: RefCell::default(),
             writer: RefCell::default(),

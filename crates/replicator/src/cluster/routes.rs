@@ -112,7 +112,6 @@ impl Cluster {
     pub(crate) fn at(&self, endpoints: Vec<Address>) -> Cluster {
         Cluster {
             token: Rc::clone(&self.token),
-            may_have_fence_user: self.may_have_fence_user,
             id: self.id.clone(),
             ..Cluster::new(self.side, Rc::clone(&self.connector), endpoints)
         }

@@ -1,7 +1,6 @@
 //! Translates the replicator's commands into requests to etcd.
 
 use super::nesting;
-use super::users::FOLLOWER;
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::preflight::limits::max_txn_ops;
@@ -133,7 +132,7 @@ fn auth_call(command: AuthCommand) -> Result<(&'static str, Vec<u8>)> {
         AuthCommand::Disable => call!("Auth/AuthDisable", ()),
         AuthCommand::UserAdd { user, .. } => {
             let name = user.to_string();
-            let password = first_password(user.as_str())?;
+            let password = first_password()?;
             call!(
                 "Auth/UserAdd",
                 AuthUserAddRequest {
@@ -192,10 +191,7 @@ fn auth_call(command: AuthCommand) -> Result<(&'static str, Vec<u8>)> {
 }
 
 /// The password that a new user has until its hash is set. In etcd, a user without one could never get one.
-fn first_password(user: &str) -> Result<String> {
-    if user == FOLLOWER {
-        return Ok(FOLLOWER.to_owned());
-    }
+fn first_password() -> Result<String> {
     let mut random = [0; 24];
     getrandom::fill(&mut random)
         .map_err(|error| Error::Failed(format!("cannot generate a random password: {error}")))?;

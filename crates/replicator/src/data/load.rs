@@ -70,7 +70,7 @@ impl<'a> Replication<'a> {
             }
             if loader.snapshot.is_none() {
                 // This also keeps an outage of the old cluster from prolonging the backoff.
-                self.pair.check_quota(Side::Old, Side::New).await?;
+                self.pair.check_quota().await?;
                 // This future may be dropped during the download, which must count as a failed attempt.
                 loader.schedule.begin(started);
                 loader.last_error = Some(Error::Failed(INTERRUPTED.to_owned()));
@@ -138,7 +138,7 @@ impl<'a> Replication<'a> {
             Some(snapshot) => snapshot,
             None => {
                 self.check_no_alarm().await?;
-                self.pair.info(&format!("downloading a snapshot of {source}"));
+                tracing::info!("downloading a snapshot of {source}");
                 kept.insert(
                     self.pair
                         .fetch_snapshot(source, |store, stream| store.download(stream))
@@ -155,10 +155,10 @@ impl<'a> Replication<'a> {
         }
         let from = LoadPosition::of(Revision(revision), pairing.load());
         self.propose_entries(Arc::clone(snapshot), from).await?;
-        self.pair.info(&format!(
+        tracing::info!(
             "loaded a snapshot of {source} at revision {}",
             snapshot.head().revision
-        ));
+        );
         Ok(())
     }
 

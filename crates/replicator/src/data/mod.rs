@@ -30,8 +30,6 @@ use users::LastMatch;
 pub(crate) struct Replication<'a> {
     pair: &'a Pair,
     pub(crate) source: Side,
-    /// The new cluster's ID, if an etcd replica is fenced by suspending its users.
-    fence_owner: Option<u64>,
     pub(crate) progress: Rc<RefCell<Progress>>,
     replay: Mutex<Option<Replay<'a>>>,
     /// The number of consecutive rounds that failed without replicating anything.
@@ -88,7 +86,6 @@ impl<'a> Replication<'a> {
         Replication {
             pair,
             source: pairing.source(),
-            fence_owner: pairing.takeover.is_none().then_some(pairing.new_id),
             progress: Rc::new(RefCell::new(progress)),
             replay: Mutex::default(),
             failed_rounds: Cell::default(),
@@ -215,9 +212,7 @@ impl<'a> Replication<'a> {
                 continue;
             }
             let (revision, keys) = compared?;
-            self.pair.info(&format!(
-                "verified that all {keys} keys match in both clusters at revision {revision}"
-            ));
+            tracing::info!("verified that all {keys} keys match in both clusters at revision {revision}");
             let mut progress = self.progress.borrow_mut();
             progress.compared_at = unix_time();
             progress.equal_since.get_or_insert_with(unix_time);
@@ -227,7 +222,7 @@ impl<'a> Replication<'a> {
     }
 
     fn loads_snapshots(&self) -> bool {
-        self.fence_owner.is_none() && self.source == Side::Old
+        self.source == Side::Old
     }
 
     fn epoch(&self) -> u64 {

@@ -21,18 +21,14 @@ pub trait SnapshotStore {
         stream: Streaming<SnapshotResponse>,
     ) -> LocalBoxFuture<'_, io::Result<Vec<(String, String)>>>;
 
-    /// Returns the bytes received so far, over all snapshots. Only a migration with a takeover needs this.
-    fn received_bytes(&self) -> u64 {
-        0
-    }
+    /// Returns the bytes received so far, over all snapshots.
+    fn received_bytes(&self) -> u64;
 
-    /// Stores the snapshot until the result is dropped. Only a migration with a takeover needs this.
+    /// Stores the snapshot until the result is dropped.
     fn download(
         &self,
-        _stream: Streaming<SnapshotResponse>,
-    ) -> LocalBoxFuture<'_, io::Result<Arc<dyn Snapshot>>> {
-        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
-    }
+        stream: Streaming<SnapshotResponse>,
+    ) -> LocalBoxFuture<'_, io::Result<Arc<dyn Snapshot>>>;
 }
 
 /// A verified snapshot.

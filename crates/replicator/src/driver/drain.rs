@@ -1,8 +1,7 @@
 //! The steps during which clients are paused. None of them is retried: a failure aborts the attempt.
 
 use super::Driver;
-use crate::proxyless::bypass;
-use crate::{Cluster, Error, Renewals, Result};
+use crate::{Cluster, Error, Result};
 use futures::future::{join_all, try_join_all};
 use quorate_migration::Side;
 use quorate_migration::replicator::{Abort, Outcome};
@@ -11,16 +10,6 @@ use tokio::time::timeout;
 use tokio::try_join;
 
 impl Driver<'_> {
-    pub(super) async fn freeze(&self) -> Result<Outcome> {
-        let old = &self.pair.old;
-        let is_suspected = bypass::is_suspected(old).await;
-        old.freeze(&self.current()).await?;
-        if is_suspected {
-            bypass::check_frozen(old).await?;
-        }
-        Ok(Outcome::Frozen)
-    }
-
     pub(super) async fn drain(&self) -> Result<Outcome> {
         let (_, replica) = self.source_and_replica();
         timeout(DRAIN_TIMEOUT, self.copy_last_writes()).await.map_err(|_| {
@@ -53,7 +42,6 @@ impl Driver<'_> {
         if source.side == Side::New {
             // Fencing the new cluster started another epoch, whose writes the old cluster must admit.
             self.push_directive().await;
-            self.check_replica_fence().await?;
         }
         // A member may still be forwarding a proposal from a closed connection, which a linearizable read would miss.
         // Listing the alarms is a proposal that changes nothing, and queues behind those of the same member.
@@ -62,13 +50,6 @@ impl Driver<'_> {
 
         data.catch_up().await?;
         let (verified, ()) = try_join!(data.verify(), data.check_users_unchanged())?;
-        if !self.has_takeover() {
-            if source.side == Side::New {
-                // Clients count a lease's TTL from their last renewal at the source, and no proxy renews it for them.
-                Renewals::default().renew(replica).await?;
-            }
-            self.pair.old.check_fenced().await?;
-        }
         let (source, replica) = try_join!(source.revision(), replica.revision())?;
         self.pairing.borrow_mut().source_revision = source;
         Ok(Outcome::Drained {

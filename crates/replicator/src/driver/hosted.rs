@@ -4,7 +4,8 @@ use super::{HEARTBEAT, Job, Replicator};
 use crate::preflight::name_clusters;
 use crate::{Error, Pair, Result};
 use futures::future::LocalBoxFuture;
-use quorate_migration::{Pairing, Phase, ProxySecret, Side, Takeover};
+use quorate_migration::requests::Refusal;
+use quorate_migration::{Pairing, Phase, ProxySecret, Takeover};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -23,10 +24,8 @@ async fn pair_and_replicate(pair: &Pair) {
     loop {
         let outcome = match pair.pairing().await {
             Ok(found) if found.phase() == Phase::Ended => return,
+            Ok(found) if found.lacks_takeover() => Err(Refusal::NoTakeover.into()),
             Ok(found) if found.phase() == Phase::Unpaired => begin(&replicator, found).await,
-            Ok(found) if found.takeover.is_none() => Err(Error::Configuration(
-                "this cluster is part of a migration that `quorate ctl follow run` started; remove --replicate-from".to_owned(),
-            )),
             Ok(found) => replicator.drive(found).await,
             Err(error) => Err(error),
         };
@@ -80,11 +79,11 @@ async fn check_source(pair: &Pair) -> Result<()> {
             "--replicate-from refers to a Quorate cluster; set it to the client URLs of etcd".to_owned(),
         ));
     }
-    pair.check_quota(Side::Old, Side::New).await?;
-    if !pair.old.is_open().await? {
+    pair.check_quota().await?;
+    if pair.old.has_suspended_users().await? {
         return Err(Error::Configuration(
             "etcd is fenced by `quorate ctl follow`, so its data may be outdated; roll back and end \
-             that migration first"
+             that migration with Quorate 0.2.3 first"
                 .to_owned(),
         ));
     }

@@ -1,6 +1,6 @@
 //! Runs the steps that [`quorate_migration::replicator`] decides.
 //!
-//! - A replicator acts only while its heartbeats succeed. A standby takes over after they have stopped for longer.
+//! - A replicator acts only while its heartbeats succeed. Another member's takes over after they have stopped for longer.
 //! - An operator's request raises the epoch, so the next heartbeat fails. The replicator then reads the pairing, and
 //!   starts over. It does the same after any store with an unknown outcome.
 
@@ -18,7 +18,7 @@ mod voters;
 
 pub use audit::Audit;
 pub use hosted::host;
-pub(crate) use problems::{Job, Problems};
+use problems::{Job, Problems};
 
 use crate::data::Replication;
 use crate::preflight::name_clusters;
@@ -34,11 +34,11 @@ use std::time::Duration;
 use tokio::select;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// One replicator, which may act or stand by.
-pub(crate) struct Replicator<'a> {
-    pub(crate) pair: &'a Pair,
-    pub(crate) id: u64,
-    pub(crate) problems: Problems<'a>,
+/// The replicator in one member.
+struct Replicator<'a> {
+    pair: &'a Pair,
+    id: u64,
+    problems: Problems,
     /// True if the replica was unverified when this replicator last lost track of the pairing.
     distrusts_replica: Cell<bool>,
 }
@@ -46,7 +46,7 @@ pub(crate) struct Replicator<'a> {
 /// The state of a replicator from taking over a pairing until it loses track of it.
 struct Driver<'a> {
     pair: &'a Pair,
-    problems: &'a Problems<'a>,
+    problems: &'a Problems,
     /// The pairing that was committed last, with later measurements.
     pairing: RefCell<Pairing>,
     /// The moment before the last successful store was sent.
@@ -59,17 +59,17 @@ struct Driver<'a> {
 }
 
 impl<'a> Replicator<'a> {
-    pub(crate) fn new(pair: &'a Pair) -> Replicator<'a> {
+    fn new(pair: &'a Pair) -> Replicator<'a> {
         Replicator {
             pair,
             id: RandomState::new().hash_one(0),
-            problems: Problems::new(pair),
+            problems: Problems::default(),
             distrusts_replica: Cell::new(false),
         }
     }
 
     /// Takes over an active pairing. Returns when the migration has ended, or when the pairing must be read again.
-    pub(crate) async fn drive(&self, mut found: Pairing) -> Result<()> {
+    async fn drive(&self, mut found: Pairing) -> Result<()> {
         // A request stores the measurements that the operator has read, which may predate a failed verification.
         if self.distrusts_replica.get() {
             found.equal_since = None;
@@ -118,18 +118,9 @@ impl<'a> Driver<'a> {
 
     /// Runs a task while sending heartbeats, and cancels it before another replicator could take over.
     async fn supervise(&self, task: Task) -> Result<Outcome> {
-        // An etcd must be unfrozen even if the new cluster has failed.
-        let needs_heartbeats = !matches!(task, Task::Unfreeze(_));
-        let may_be_frozen =
-            matches!(task, Task::Freeze | Task::Drain) && !self.has_takeover() && self.source() == Side::Old;
         select! {
             biased;
-            error = self.send_heartbeats(), if needs_heartbeats => {
-                if may_be_frozen {
-                    return Ok(Outcome::Failed(self.abort_reason(error).await));
-                }
-                Err(error)
-            }
+            error = self.send_heartbeats() => Err(error),
             outcome = Box::pin(self.perform(task)) => outcome,
             never = self.keep_measuring_lag() => never,
         }
@@ -138,16 +129,10 @@ impl<'a> Driver<'a> {
     async fn perform(&self, task: Task) -> Result<Outcome> {
         let attempt = match task {
             Task::Replicate => return self.replicate().await,
-            Task::Settle => return self.settle().await,
+            Task::Settle => Ok(self.settle().await),
             Task::Prepare => self.prepare().await,
             Task::PauseClients => Ok(Outcome::Reported(self.pause_clients().await)),
-            Task::Freeze => self.freeze().await,
             Task::Drain => self.drain().await,
-            Task::Unfreeze(reason) => {
-                // If this fails, `Task::Settle` retries it.
-                let _ = self.pair.old.unfreeze(&self.current()).await;
-                Ok(Outcome::Unfrozen(reason))
-            }
         };
         match attempt {
             Ok(outcome) => Ok(outcome),
@@ -166,8 +151,7 @@ impl<'a> Driver<'a> {
         self.pair.old.route_by(&next);
         self.data().progress.borrow_mut().epoch = next.epoch;
         if next.source() != previous.source() {
-            self.pair
-                .info(&format!("the {} cluster is now the source", next.source()));
+            tracing::info!("the {} cluster is now the source", next.source());
             self.problems.clear_all();
             self.restart_replication();
         } else if let (None, Some(reason)) = (&previous.refusal, &next.refusal) {
@@ -176,7 +160,7 @@ impl<'a> Driver<'a> {
             } else {
                 "rollback"
             };
-            self.pair.warn(&format!("{attempt} aborted: {reason}"));
+            tracing::warn!("{attempt} aborted: {reason}");
         }
         Ok(Outcome::Stored)
     }
@@ -283,9 +267,7 @@ impl<'a> Driver<'a> {
         }
         let mut problems = self.problems.list();
         problems.extend(progress.warning);
-        if self.has_takeover() {
-            problems = problems.iter().map(|problem| name_clusters(problem)).collect();
-        }
+        let problems = problems.iter().map(|problem| name_clusters(problem)).collect();
         Pairing {
             target_revision: progress.replica_revision,
             equal_revision: progress.equal_revision,
@@ -309,10 +291,6 @@ impl<'a> Driver<'a> {
         }
     }
 
-    fn has_takeover(&self) -> bool {
-        self.pairing.borrow().takeover.is_some()
-    }
-
     fn data(&self) -> Rc<Replication<'a>> {
         Rc::clone(&self.data.borrow())
     }
@@ -329,6 +307,6 @@ impl<'a> Driver<'a> {
 const LAG_INTERVAL: Duration = Duration::from_millis(200);
 /// The time without a response from the source after which the lag is reported as unknown.
 const LAG_TIMEOUT: Duration = Duration::from_secs(2);
-pub(crate) const HEARTBEAT: Duration = Duration::from_millis(500);
-/// The time without heartbeats after which a standby replicator takes over.
-pub(crate) const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
+const HEARTBEAT: Duration = Duration::from_millis(500);
+/// The time without heartbeats after which another member's replicator takes over.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);

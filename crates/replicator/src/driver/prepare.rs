@@ -3,7 +3,7 @@
 use super::{Driver, HEARTBEAT, Job};
 use crate::{Error, Renewals, Result, preflight};
 use quorate_migration::replicator::{Abort, Outcome, is_overridden};
-use quorate_migration::requests::complete_abandonment;
+use quorate_migration::requests::{Refusal, complete_abandonment};
 use quorate_migration::{Side, throttle};
 use std::time::Duration;
 use tokio::select;
@@ -22,8 +22,7 @@ impl Driver<'_> {
         self.update_takeover(|takeover| takeover.write_limit = plan.write_limit);
 
         select! {
-            // The snapshot store of `quorate ctl follow` does not report its progress.
-            error = until_idle(|| self.pair.work_done()), if self.has_takeover() => Err(error),
+            error = until_idle(|| self.pair.work_done()) => Err(error),
             error = Box::pin(self.replay(|| ())) => Err(error),
             outcome = Box::pin(self.check_and_catch_up()) => outcome,
         }
@@ -32,30 +31,27 @@ impl Driver<'_> {
     async fn check_and_catch_up(&self) -> Result<Outcome> {
         let (source, replica) = self.source_and_replica();
         let pairing = self.current();
-        if let Some(takeover) = &pairing.takeover {
-            if !takeover.to_abandon.is_empty() {
-                return Ok(self.check_abandonment().await);
+        let takeover = pairing.takeover.as_ref().ok_or(Refusal::NoTakeover)?;
+        if !takeover.to_abandon.is_empty() {
+            return Ok(self.check_abandonment().await);
+        }
+        let (findings, probes) = tokio::join!(
+            preflight::run(self.pair, &pairing, replica.side),
+            self.probe_old_members()
+        );
+        match findings.abort() {
+            Some(Abort::Unreachable(Side::Old)) => {
+                return Err(self
+                    .pair
+                    .old
+                    .unreachable("it has no quorum; start its members, and retry".to_owned()));
             }
-            let (findings, probes) = tokio::join!(
-                preflight::run(self.pair, &pairing, replica.side),
-                self.probe_old_members()
-            );
-            match findings.abort() {
-                Some(Abort::Unreachable(Side::Old)) => {
-                    return Err(self
-                        .pair
-                        .old
-                        .unreachable("it has no quorum; start its members, and retry".to_owned()));
-                }
-                Some(reason) => return Ok(Outcome::Failed(reason)),
-                None => self.connect_to_old_voters(takeover, &probes).await?,
-            }
-        } else {
-            self.pair.check_without_proxies(&self.current()).await?;
+            Some(reason) => return Ok(Outcome::Failed(reason)),
+            None => self.connect_to_old_voters(takeover, &probes).await?,
         }
         self.data().verify().await?;
         source.forget_passwords();
-        self.copy_users().await?;
+        self.data().copy_users().await?;
         self.pair.compare_leases().await?;
 
         self.reduce_lag().await?;

@@ -1,6 +1,6 @@
 //! The current error of each of the replicator's jobs. Heartbeats publish them, and each is logged once.
 
-use crate::{Error, Pair, Result};
+use crate::{Error, Result};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,28 +11,19 @@ use tokio::time::sleep;
 pub(crate) enum Job {
     Drive,
     Replay,
-    Fence,
     Proxies,
     History,
     Keys,
     Users,
-    Renewals,
     Lag,
 }
 
-pub(crate) struct Problems<'a> {
-    pair: &'a Pair,
+#[derive(Default)]
+pub(crate) struct Problems {
     by_job: RefCell<BTreeMap<Job, String>>,
 }
 
-impl<'a> Problems<'a> {
-    pub(super) fn new(pair: &'a Pair) -> Problems<'a> {
-        Problems {
-            pair,
-            by_job: RefCell::default(),
-        }
-    }
-
+impl Problems {
     /// Repeats a job until it fails in a way that needs an operator.
     pub(crate) async fn repeat(
         &self,
@@ -49,7 +40,7 @@ impl<'a> Problems<'a> {
     }
 
     /// Records the outcome of a job. An error that needs an operator is returned instead.
-    pub(crate) fn record(&self, job: Job, outcome: Result<()>) -> Result<()> {
+    fn record(&self, job: Job, outcome: Result<()>) -> Result<()> {
         match outcome {
             Ok(()) => self.clear(job),
             // Every request of an operator causes this.
@@ -63,7 +54,7 @@ impl<'a> Problems<'a> {
     pub(super) fn set(&self, job: Job, problem: String) {
         let mut by_job = self.by_job.borrow_mut();
         if !by_job.values().any(|known| *known == problem) {
-            self.pair.warn(&problem);
+            tracing::warn!("{problem}");
         }
         by_job.insert(job, problem);
     }
@@ -71,7 +62,7 @@ impl<'a> Problems<'a> {
     pub(crate) fn clear(&self, job: Job) {
         let mut by_job = self.by_job.borrow_mut();
         if by_job.remove(&job).is_some() && by_job.is_empty() {
-            self.pair.info("all replication errors are resolved");
+            tracing::info!("all replication errors are resolved");
         }
     }
 

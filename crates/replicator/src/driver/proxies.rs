@@ -1,8 +1,6 @@
 //! Sends the committed directive to the proxies.
 
-use super::{Driver, HEARTBEAT, Job};
-use crate::Result;
-use crate::proxyless::relay;
+use super::{Driver, Job};
 use quorate_migration::directive::{Directive, ForcedRollback, Reports};
 use quorate_migration::replicator::{Outcome, is_overridden};
 use quorate_migration::{Contact, Side};
@@ -30,10 +28,8 @@ impl Driver<'_> {
     }
 
     pub(super) async fn pause_clients(&self) -> Reports {
-        let Some(directive) = Directive::of(&self.current()) else {
-            relay::allow_time_to_pause().await;
-            return Reports::new();
-        };
+        let directive =
+            Directive::of(&self.current()).expect("a replicator only takes over a pairing with proxies");
         let deadline = Instant::now() + PAUSE_RETRY_TIME;
         loop {
             let reports = self.push_directive().await;
@@ -44,18 +40,10 @@ impl Driver<'_> {
         }
     }
 
-    pub(super) async fn settle(&self) -> Result<Outcome> {
-        if self.has_takeover() {
-            // A proxy that misses this stays paused until a later push. Waiting for it would prevent abandoning it.
-            self.push_directive().await;
-            return Ok(Outcome::Settled);
-        }
-        while let Err(error) = self.pair.old.settle(&self.current()).await {
-            self.problems.record(Job::Fence, Err(error))?;
-            sleep(HEARTBEAT).await;
-        }
-        self.problems.clear(Job::Fence);
-        Ok(Outcome::Settled)
+    pub(super) async fn settle(&self) -> Outcome {
+        // A proxy that misses this stays paused until a later push. Waiting for it would prevent abandoning it.
+        self.push_directive().await;
+        Outcome::Settled
     }
 
     fn proxy_problem(&self, reports: &Reports) -> Option<String> {

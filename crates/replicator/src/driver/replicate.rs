@@ -15,13 +15,7 @@ use tokio::time::{sleep, timeout};
 impl Driver<'_> {
     pub(super) async fn replicate(&self) -> Result<Outcome> {
         let (source, replica) = self.source_and_replica();
-        self.pair.info(&format!("replicating from {source} to {replica}"));
-        if !self.has_takeover() {
-            return Err(select! {
-                error = self.run_jobs() => error,
-                error = self.watch_fence() => error,
-            });
-        }
+        tracing::info!("replicating from {source} to {replica}");
         // The proxies admit this epoch's writes only after they have its directive.
         let reports = self.push_directive().await;
         select! {
@@ -35,7 +29,6 @@ impl Driver<'_> {
     pub(super) async fn replay(&self, on_resumed: impl Fn()) -> Error {
         let data = self.data();
         let replay = async || {
-            self.check_replica_fence().await?;
             data.resume().await?;
             on_resumed();
             loop {
@@ -44,10 +37,6 @@ impl Driver<'_> {
             }
         };
         self.problems.repeat(Job::Replay, HEARTBEAT, replay).await
-    }
-
-    pub(super) async fn copy_users(&self) -> Result<()> {
-        self.data().copy_users(self.check_replica_fence()).await
     }
 
     /// Requires a comparison of all keys before the clusters count as equal again.
@@ -110,7 +99,7 @@ impl Driver<'_> {
         let users = async || {
             // Each attempt can download a whole snapshot.
             sleep(SELDOM * failures.min(60)).await;
-            let outcome = self.copy_users().await;
+            let outcome = data.copy_users().await;
             // The preflight check fails while a blocking problem is reported, so its removal must be noticed soon.
             let backs_off = outcome.as_ref().is_err_and(|error| !error.is_blocked());
             failures = if backs_off { failures + 1 } else { 0 };
@@ -123,30 +112,6 @@ impl Driver<'_> {
             error = self.problems.repeat(Job::Users, SELDOM, users) => error,
             error = self.problems.repeat(Job::Keys, SELDOM, keys) => error,
         }
-    }
-
-    /// Without proxies, nothing else keeps the replicator from overwriting an old cluster that was forcibly unfenced.
-    pub(super) async fn check_replica_fence(&self) -> Result<()> {
-        if self.has_takeover() || self.source() == Side::Old {
-            return Ok(());
-        }
-        self.pair.old.check_settled(&self.current()).await
-    }
-
-    async fn watch_fence(&self) -> Error {
-        let old = &self.pair.old;
-        let mut was_settled = false;
-        let check = async || {
-            // The full check costs etcd several proposals. Every fence starts with an alarm, which the status lists.
-            let was_open_etcd =
-                std::mem::take(&mut was_settled) && self.source() == Side::Old && old.is_etcd().await?;
-            if !was_open_etcd || !old.status().await?.errors.is_empty() {
-                old.check_settled(&self.current()).await?;
-            }
-            was_settled = true;
-            Ok(())
-        };
-        self.problems.repeat(Job::Fence, OFTEN, check).await
     }
 
     /// Waits for a sign that the etcd behind the proxies was restored from a snapshot, and returns its cluster ID.

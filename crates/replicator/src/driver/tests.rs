@@ -17,6 +17,7 @@ async fn an_outdated_request_does_not_restore_trust_in_the_replica() {
         let found = Pairing {
             phase: Phase::Preparing.into(),
             equal_since,
+            takeover: Some(Box::default()),
             ..Pairing::default()
         };
         Box::pin(replicator.drive(found)).await.unwrap_err();
@@ -31,11 +32,7 @@ impl Connector for Unresponsive {
         Box::pin(pending())
     }
 
-    fn log_in<'a>(
-        &'a self,
-        _: Channel,
-        _: Option<(&'a str, &'a str)>,
-    ) -> LocalBoxFuture<'a, Result<Token, Status>> {
+    fn log_in(&self, _: Channel) -> LocalBoxFuture<'_, Result<Token, Status>> {
         Box::pin(pending())
     }
 

@@ -76,8 +76,7 @@ pub fn cluster_name(side: Side) -> &'static str {
     }
 }
 
-/// Names etcd and Quorate in a message of the code that is shared with `quorate ctl follow`, whose flags call the
-/// clusters "old" and "new".
+/// Names etcd and Quorate in a message that calls the clusters "old" and "new", as the protocol does.
 #[must_use]
 pub fn name_clusters(message: &str) -> String {
     message

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::StreamExt;
-use quorate_kv::{Caller, Command, ExpiryProbe, Feature, LeaseCheckpoint, LeaseEpoch, LeaseId, LogEntry};
+use quorate_kv::{Caller, Command, ExpiryProbe, LeaseCheckpoint, LeaseEpoch, LeaseId, LogEntry};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -85,7 +85,7 @@ async fn next_batch(node: &Node) -> Option<Vec<(LeaseId, LeaseEpoch)>> {
 
 /// Proposes the end of these leases. The clock reports them again if that fails.
 async fn revoke_batch(node: Arc<Node>, expired: Vec<(LeaseId, LeaseEpoch)>) {
-    if expired.len() < MIN_SHARED_ENTRY || !node.members_without(Feature::ExpiryBatches).is_empty() {
+    if expired.len() < MIN_SHARED_ENTRY {
         let leases = futures::stream::iter(expired);
         return leases
             .for_each_concurrent(MAX_REVOKING, |lease| revoke(&node, lease))
@@ -156,7 +156,7 @@ async fn propose_checkpoints(node: &Node) {
 
 /// Encodes a checkpoint, which also opens renewal windows for the leases that were just renewed.
 fn encode_checkpoint(node: &Node, checkpoint: LeaseCheckpoint) -> Bytes {
-    let may_open = node.is_current() && node.members_without(Feature::BoundedLeaseTime).is_empty();
+    let may_open = node.is_current();
     let clock = node.shared().leases.lock();
     let entry = if may_open {
         clock.window_checkpoint(checkpoint)
@@ -174,8 +174,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_BATCHES: usize = 4;
 /// The time after which a batch without an answer makes room for the next. The clock reports its leases again then.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The fewest leases that share one entry. Fewer are quick enough with an entry each, which keeps the log readable
-/// for earlier releases.
+/// The fewest leases that share one entry. Fewer are quick enough with an entry each.
 const MIN_SHARED_ENTRY: usize = 512;
 /// The leases of one batch that are revoked at once if each has its own entry.
 const MAX_REVOKING: usize = 128;

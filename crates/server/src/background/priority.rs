@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{Configuration, MemberInfo, Precondition, Priority, Target};
+use quorate::Target;
+use quorate::members::{Configuration, MemberInfo, Precondition, Priority};
 
 use crate::node::Node;
 

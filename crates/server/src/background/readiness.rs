@@ -15,8 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::health::Cause;
+use quorate::members::Configuration;
+use quorate::raft::Index;
 use quorate::timeouts::LOG_PERIOD;
-use quorate::{Configuration, Index, MemberContext, NodeId};
+use quorate::{MemberContext, NodeId};
 use quorate_kv::{Member, MemberId};
 use tokio::sync::watch;
 

@@ -7,7 +7,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use quorate_kv::{Caller, Feature, LeaseId};
+use quorate_kv::{Caller, LeaseId};
 use tokio::time::{sleep, timeout};
 
 use super::renewals::{Renewals, Renewed};
@@ -36,7 +36,6 @@ async fn ttl_during_stall(node: &Node, caller: &Caller, id: LeaseId) -> i64 {
         let is_due = shared.leases.lock().needs_early_answer(id, shared.now());
         if is_due
             && !shared.migration.is_fenced()
-            && node.members_without(Feature::BoundedLeaseTime).is_empty()
             && let Ok(answer) = node.read(Query::GuaranteedTtl(caller.clone(), id)).await
         {
             return match answer!(answer, GuaranteedTtl) {

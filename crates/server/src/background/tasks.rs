@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::segments::Load;
+use quorate::machine::segments::Load;
+use quorate::raft::{RoleKind, Status as RaftStatus};
 use quorate::tuning::RemovalPace;
-use quorate::{RoleKind, Status as RaftStatus};
 use tokio::sync::watch;
 use tonic::Status;
 

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate::{KeyPairFiles, PeerTls, TlsPolicy, TlsProtocol};
+use quorate::config::{TlsPolicy, TlsProtocol};
+use quorate::{KeyPairFiles, PeerTls};
 use quorate_tls::Clients;
 
 use super::ServerConfig;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::TlsProtocol;
+use quorate::config::TlsProtocol;
 
 use super::*;
 

@@ -11,9 +11,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::config::{AllowedPeers, TlsPolicy, TlsProtocol};
 use quorate::managed::Managed;
 use quorate::timeouts::HANDSHAKE;
-use quorate::{AllowedPeers, PeerCredentials, PeerTls, TlsPolicy, TlsProtocol};
+use quorate::{PeerCredentials, PeerTls};
 use quorate_tls::{Acceptor, CertificateWatch, Clients, KeyPairFiles, Refusal, Stream, TlsError};
 use thiserror::Error;
 use tokio::net::TcpStream;

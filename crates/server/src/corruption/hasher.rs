@@ -24,7 +24,7 @@ use crate::translate;
 #[derive(Default)]
 pub(crate) struct Announcements {
     /// The features of all members that have published themselves.
-    pub(crate) features: watch::Sender<BTreeMap<MemberId, Features>>,
+    pub(crate) features: Mutex<BTreeMap<MemberId, Features>>,
     /// The names of all members, for the log.
     pub(crate) names: MemberNames,
     /// The comparisons requested since this member became current.
@@ -136,12 +136,7 @@ impl Announcements {
     /// Publishes the names and features again, because the keyspace or its members may have changed.
     pub(crate) fn look_at_members(&self, keyspace: &Keyspace) {
         self.names.add_published(keyspace);
-        let features: BTreeMap<MemberId, Features> = keyspace.features().collect();
-        self.features.send_if_modified(|known| {
-            let is_new = *known != features;
-            *known = features;
-            is_new
-        });
+        *self.features.lock() = keyspace.features().collect();
     }
 }
 

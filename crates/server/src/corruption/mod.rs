@@ -9,7 +9,6 @@
 //! - If no majority has the same state, the alarm is raised for member 0, which stands for the whole cluster.
 //! - A member that compares at its start does not serve clients if its state differs from the majority's. No
 //!   alarm is raised for it.
-//! - Members of release 0.1.0 publish no hash and count as members that have not answered.
 
 mod comparison;
 mod hasher;
@@ -22,9 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate::NodeId;
-use quorate_kv::{
-    Alarm, AlarmAction, AlarmKind, Caller, CheckReason, Command, Feature, Member, MemberId, StateCheck,
-};
+use quorate_kv::{Alarm, AlarmAction, AlarmKind, Caller, CheckReason, Command, Member, MemberId, StateCheck};
 use tonic::Status;
 
 use self::comparison::{Agreement, Comparison};
@@ -42,21 +39,12 @@ pub struct CorruptionChecks {
 
 /// Requests comparisons regularly while this member is the leader. Ends when the server stops.
 pub(crate) async fn ask(node: Arc<Node>, own: Member, every: Duration) {
-    let mut known = Vec::new();
     loop {
         tokio::time::sleep(every.max(SHORTEST)).await;
         let has_peers = appliers(&node.raft().configuration).count() > 1;
         if !node.is_leader() || !has_peers || !node.announced().is_rested() {
             continue;
         }
-        let silent = node.members_without(Feature::StateHash);
-        if !silent.is_empty() && silent != known {
-            tracing::warn!(
-                "periodic corruption check skips these members: {}",
-                silent.join(", ")
-            );
-        }
-        known = silent;
         let compare = StateCheck::Compare(CheckReason::Periodic);
         if let Err(status) = announce(&node, &own, Some(compare)).await {
             let error = status.message();

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 use super::keys::Keys;
 use super::local::Local;
 use super::reports::{self, REPORTS};
-use super::{Dashboard, access, compat, status};
+use super::{Dashboard, access, status};
 use crate::auth::{Ended, Record, Session, Who, user_of};
 use crate::budget::account;
 use crate::gateway::{BodyLimits, GATEWAY_MARK, discard, read_whole};
@@ -160,7 +160,6 @@ async fn serve(
         }
         "list" => keys()?.list(fields.bytes("prefix")?.len()).await,
         "search" => keys()?.search(&fields.bytes("text")?, &fields.0["within"]).await,
-        "changes" => Box::pin(compat::changes(keys()?, fields.number("target")?)).await,
         "undo/preview" => Box::pin(local.preview(fields)).await,
         "undo/write" => Box::pin(local.write(fields)).await,
         "leases" => leases(lease, &local, fields.number("skip")?).await,
@@ -229,7 +228,6 @@ const CALLS: &[&str] = &[
     "revision",
     "list",
     "search",
-    "changes",
     "undo/preview",
     "undo/write",
     "leases",

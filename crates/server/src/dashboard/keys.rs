@@ -88,22 +88,6 @@ impl<'a> Keys<'a> {
         Ok(page(entries, cursor.peek().await?, read))
     }
 
-    /// The revision that the request names.
-    pub(super) fn revision(&self) -> i64 {
-        self.range.revision
-    }
-
-    /// One key with its value.
-    pub(super) async fn get(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, Status> {
-        let request = RangeRequest {
-            key: key.clone(),
-            revision,
-            serializable: true,
-            ..RangeRequest::default()
-        };
-        Ok(self.local.range(request).await?.kvs.pop())
-    }
-
     pub(super) async fn open(&self, revision: i64) -> Result<Cursor, Status> {
         let request = RangeRequest {
             revision,

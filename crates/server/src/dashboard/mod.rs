@@ -9,7 +9,6 @@
 
 mod access;
 mod api;
-mod compat;
 mod diagnosis;
 mod keys;
 mod local;

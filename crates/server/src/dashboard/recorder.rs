@@ -1,4 +1,4 @@
-//! The revisions and leaders of a member in the recent past. They are sampled once a second, and kept in memory.
+//! The revisions of a member in the recent past. They are sampled once a second, and kept in memory.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,20 +6,15 @@ use std::time::{Duration, Instant};
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use quorate::NodeId;
-use serde_json::Value;
 use tokio::time::MissedTickBehavior;
 
-use super::compat::Leaders;
 use super::revision_times::{RevisionLookupError, RevisionTimes};
 use crate::keyspace::query::Query;
 use crate::node::Node;
-use crate::usage::unix_time;
 
 /// The recent past of a member. Its times count from the start of the member.
 pub(crate) struct Recorder {
     started: Instant,
-    /// The same moment in seconds since 1970.
-    pub(super) started_unix: u64,
     past: Mutex<Past>,
 }
 
@@ -27,7 +22,6 @@ pub(crate) struct Recorder {
 struct Past {
     /// The leader and the term at the previous sample.
     leadership: (Option<NodeId>, u64),
-    leaders: Leaders,
     revisions: RevisionTimes,
     /// The commit index at the previous sample.
     committed: u64,
@@ -40,7 +34,6 @@ impl Recorder {
     pub(crate) fn new() -> Arc<Recorder> {
         Arc::new(Recorder {
             started: Instant::now(),
-            started_unix: unix_time(),
             past: Mutex::default(),
         })
     }
@@ -98,16 +91,10 @@ impl Recorder {
         Some(now.saturating_sub(time).as_secs())
     }
 
-    /// The last changes of the leader.
-    pub(super) fn leaders(&self, node: &Node) -> Value {
-        self.past.lock().leaders.json(node)
-    }
-
     fn sample(&self, node: &Node) {
         let (now, raft) = (self.started.elapsed(), node.raft());
         let (leader, mut past) = (raft.leader, self.past.lock());
         let leadership = (leader, raft.term.0);
-        past.leaders.note(now.as_secs(), raft.term.0, leader);
         let is_news = std::mem::replace(&mut past.leadership, leadership) != leadership;
         let keeps_up = raft.applied_index.0 >= std::mem::replace(&mut past.committed, raft.commit_index.0);
         let is_steady = leader.is_some() && !is_news && keeps_up;

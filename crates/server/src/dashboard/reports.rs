@@ -29,7 +29,7 @@ pub(super) const REPORTS: &[&str] = &["status", "top", "du", "events", "load", d
 async fn own(dashboard: &Dashboard, caller: &Caller, name: &str, request: &Value) -> Result<Value, Status> {
     let node = &dashboard.node;
     match name {
-        "status" => status::report(dashboard, caller, request).await,
+        "status" => status::report(dashboard, caller).await,
         diagnosis::NAME => {
             let (problems, audience) =
                 tokio::join!(problems_for(node, caller), Audience::of_client(node, caller));

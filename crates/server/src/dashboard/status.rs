@@ -1,11 +1,13 @@
 //! The report of a member about itself and its view of the others. It needs no majority.
 
-use quorate::{MemberKind, NodeId, Status as RaftStatus};
+use quorate::NodeId;
+use quorate::members::MemberKind;
+use quorate::raft::Status as RaftStatus;
 use quorate_kv::{Caller, Member, Resource};
 use serde_json::{Value, json};
 use tonic::Status;
 
-use super::{Dashboard, compat};
+use super::Dashboard;
 use crate::background::alarms::{shortage, source};
 use crate::migration::diagnosis::problems_for;
 use crate::node::Node;
@@ -14,8 +16,8 @@ use crate::security_report::{self, Audience};
 use crate::translate::alarm_name;
 use crate::view::lag;
 
-/// The report. A request that is `brief` gets it without the fields for earlier pages.
-pub(super) async fn report(dashboard: &Dashboard, caller: &Caller, request: &Value) -> Result<Value, Status> {
+/// The report.
+pub(super) async fn report(dashboard: &Dashboard, caller: &Caller) -> Result<Value, Status> {
     let node = &dashboard.node;
     let stats = unless_stuck(node, node.keyspace_stats()).await?;
     let published = published(node).await?;
@@ -38,7 +40,7 @@ pub(super) async fn report(dashboard: &Dashboard, caller: &Caller, request: &Val
         .members()
         .into_iter()
         .map(|id| member(node, &raft, id, &published));
-    let mut report = json!({
+    let report = json!({
         "id": hex(raft.id.0),
         "version": env!("CARGO_PKG_VERSION"),
         "mayEdit": dashboard.may_edit(),
@@ -62,9 +64,6 @@ pub(super) async fn report(dashboard: &Dashboard, caller: &Caller, request: &Val
         "members": members.collect::<Value>(),
         "past": {"uptime": node.shared().now().as_secs()},
     });
-    if request["brief"] != true {
-        compat::extend_status(dashboard, request, &mut report)?;
-    }
     Ok(report)
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorate::segments::Segments;
+use quorate::machine::segments::Segments;
 use quorate::tuning::REMOVED_AT_ONCE;
 use quorate_kv::{
     Action, Caller, Command, Error, KeyRange, LeaseId, Listing, Projection, Range, RangeResponse, ReadTxn,

@@ -11,17 +11,16 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate::machine::segments::{self, Segments};
 use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
-use quorate::segments::{self, Segments};
-use quorate::tuning::CHUNK_BYTES;
+use quorate::raft::{EntryId, Index, Status as RaftStatus};
 use quorate::unanimity::ClusterView;
-use quorate::{EntryId, Index, Status as RaftStatus};
 use quorate_kv::follow::FollowEntry;
 use quorate_kv::load::LoadEntry;
 use quorate_kv::{
     Applied, AuthStatus, Backup, Caller, Change, Command, DeferredReads, Error, Keyspace, LeaseCheckpoint,
     LeaseClock, LeaseEpoch, LeaseEvent, LeaseId, LogEntry, Member, Proposal, Response, Revision, Snapshot,
-    Storage, TokenEvent, TokenTable, Waker, WatchConfig, WatchHub, WindowCheckpoint,
+    TokenEvent, TokenTable, Waker, WatchConfig, WatchHub, WindowCheckpoint,
 };
 use tokio::sync::{Notify, watch};
 
@@ -479,22 +478,6 @@ impl Machine for KvMachine {
         // Before a restore this drops the old index, so that memory need not hold both.
         self.keyspace = Keyspace::on(self.shared.memory.storage(segments.clone()));
         self.segments = Some(segments);
-    }
-
-    fn export(
-        segments: Segments,
-        chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
-        out: &mut dyn FnMut(Bytes) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let mut keyspace = Keyspace::restore_on(Storage::new(segments), chunks).map_err(io::Error::other)?;
-        let mut whole = keyspace.begin_snapshot();
-        while let Some(chunk) = keyspace
-            .try_snapshot_chunk(&mut whole, CHUNK_BYTES)
-            .map_err(io::Error::other)?
-        {
-            out(chunk)?;
-        }
-        Ok(())
     }
 
     fn begin_snapshot(&mut self) -> View {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorate::segments::{Options, Segments};
+use quorate::machine::segments::{Options, Segments};
 use quorate_kv::Storage;
 
 use crate::budget::Resources;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate::Status as RaftStatus;
-use quorate::segments::{Position, Usage};
+use quorate::machine::segments::{Position, Usage};
+use quorate::raft::Status as RaftStatus;
 use quorate::unanimity::ClusterView;
 use quorate_kv::follow::Pairing;
 use quorate_kv::{
@@ -70,7 +70,7 @@ pub(crate) enum Query {
     Members,
     /// Lists the active alarms.
     Alarms,
-    /// Reads the state of `quorate ctl follow`.
+    /// Reads the state of a live migration.
     Pairing,
     /// Reads the resource whose shortage has led to an alarm.
     Shortage(Alarm),

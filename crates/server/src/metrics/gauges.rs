@@ -4,19 +4,19 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use quorate::Status;
+use quorate::raft::Status;
 use quorate_kv::WatchStats;
 
 use self::Source::{Keyspace, Member, Raft, Watches};
 use super::features::FeatureGauges;
 use super::peers::Hex;
 use super::register::{Labels, family, gauge};
-use crate::ETCD_VERSION;
 use crate::background::features::minor;
 use crate::keyspace::machine::KeyspaceStats;
 use crate::migration::diagnosis;
 use crate::node::Node;
 use crate::translate::{alarm_name, int64};
+use crate::{CLUSTER_VERSION, ETCD_VERSION};
 
 /// Gauges that are set when the metrics page is requested.
 pub(super) struct Gauges {
@@ -91,10 +91,7 @@ impl Gauges {
         let server_id = Hex(node.identity().member_id);
         self.id.get_or_create(&[("server_id", server_id)]).set(1);
         if status.leader.is_some() {
-            let labels = [("cluster_version", minor(node.cluster_version()))];
-            // The old version must be removed: it changes when the last member of an older release is
-            // upgraded.
-            self.cluster_version.clear();
+            let labels = [("cluster_version", minor(CLUSTER_VERSION))];
             self.cluster_version.get_or_create(&labels).set(1);
         }
         self.features.set(node.config());

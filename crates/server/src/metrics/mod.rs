@@ -27,7 +27,6 @@ pub(crate) use text::Format;
 pub(crate) use watch_loop::WatchLoop;
 
 use parking_lot::Mutex;
-use prometheus_client::encoding::text as encoder;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -172,9 +171,6 @@ impl Metrics {
         let registry = self.registry.lock();
         self.gauges.set(node, figures);
         self.peers.set_known(&node.raft());
-        let mut page = String::new();
-        encoder::encode(&mut page, &registry).expect("writing to a String does not fail");
-        drop(registry);
-        format.page(page)
+        format.page(&registry)
     }
 }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{Delivery, Event, IncompleteLeader, NodeId, Observer, SnapshotDirection};
+use quorate::config::SnapshotDirection;
+use quorate::raft::{Delivery, Event, IncompleteLeader};
+use quorate::{NodeId, Observer};
 
 use super::Metrics;
 use super::peers::{from_label, pair_labels, to_label};
@@ -146,7 +148,7 @@ impl Observer for ReplicaObserver {
 #[cfg(test)]
 mod tests {
     use prometheus_client::registry::Registry;
-    use quorate::Term;
+    use quorate::raft::Term;
 
     use super::*;
     use crate::config::ServerConfig;

@@ -16,7 +16,8 @@ use prometheus_client::metrics::family::{Family, MetricConstructor};
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
-use quorate::{Delivery, NodeId, Status};
+use quorate::NodeId;
+use quorate::raft::{Delivery, Status};
 
 use super::register::{BareCounter, Labels, add, counter, family, round_trip_histogram, transfer_histogram};
 

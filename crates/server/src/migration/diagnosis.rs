@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use quorate::NodeId;
 use quorate::health::{Cause, Effect, Finding};
 use quorate_kv::follow::Side;
-use quorate_kv::{AuthSwitch, Caller, Feature};
+use quorate_kv::{AuthSwitch, Caller};
 use quorate_migration::recovery::Standing;
 
 use super::state::{Stage, State};
@@ -95,8 +95,7 @@ fn failure(state: &State, now: Instant) -> &'static str {
     // The problem itself is shown only to root, whose new password this cluster may not have received.
     let is_login_rejected = state.problems().iter().any(|it| it.contains("--replicate-user"));
     match (state.needs_host(), state.is_silent(now)) {
-        (false, true) => "`quorate ctl follow run` is not running or sends no heartbeats",
-        (false, false) => "the replicator reports a problem, which `quorate ctl follow status` shows",
+        (false, _) => "an earlier release started it without proxies; end it with `quorate migrate finish`",
         (true, true) => "the replicator is not running or sends no heartbeats",
         (true, false) if is_login_rejected => LOGIN_REJECTED,
         (true, false) => "the replicator reports a problem",
@@ -110,18 +109,14 @@ fn of_load(state: &State) -> Option<Finding> {
         .then(|| Finding::new(None, Cause::MigrationLoading, Effect::Warning, detail))
 }
 
-/// Returns the members whose flags or release do not suit the migration. They do not host the replicator.
+/// Returns the members whose flags do not suit the migration. They do not host the replicator.
 fn of_members(node: &Node, state: &State) -> Vec<Finding> {
     let finding =
         |member: NodeId, detail| Finding::new(member, Cause::MigrationSettings, Effect::Warning, detail);
     let own = flag_problem(state, Instant::now()).map(|detail| finding(node.replica().node(), detail));
     let mut findings = Vec::from_iter(own);
-    if state.needs_host() {
-        if node.shared().migration.has_unusable_files.load(Ordering::Relaxed) {
-            findings.push(finding(node.replica().node(), UNUSABLE_FILES));
-        }
-        let outdated = node.started_members_without(Feature::Takeover).into_iter();
-        findings.extend(outdated.map(|member| finding(member, "runs a release without --replicate-from")));
+    if state.needs_host() && node.shared().migration.has_unusable_files.load(Ordering::Relaxed) {
+        findings.push(finding(node.replica().node(), UNUSABLE_FILES));
     }
     findings
 }
@@ -131,7 +126,7 @@ fn flag_problem(state: &State, now: Instant) -> Option<&'static str> {
     if state.needs_host() {
         (!state.has_flag).then_some("was started without --replicate-from, so it cannot run the replicator")
     } else if state.has_flag && stage.needs_replicator() {
-        Some("ignores --replicate-from because `quorate ctl follow` manages this cluster's migration")
+        Some("ignores --replicate-from because this cluster's migration has no proxies")
     } else {
         let is_forgotten = stage == Stage::Finished && state.heartbeat_age(now) > TIME_TO_REMOVE_FLAG;
         is_forgotten.then_some("still has --replicate-from although the live migration has finished")
@@ -324,9 +319,8 @@ mod tests {
         let stale = 2 * SILENT_AFTER;
         let stalled = Some(Cause::MigrationStalled);
         assert_eq!(cause(fresh, |_| {}), None);
-        assert_eq!(cause(fresh, |it| it.takeover = None), None);
+        assert_eq!(cause(fresh, |it| it.takeover = None), stalled);
         assert_eq!(cause(stale, |_| {}), stalled);
-        assert_eq!(cause(stale, |it| it.takeover = None), stalled);
         assert_eq!(
             cause(fresh, |it| it.problems.push("/private".to_owned())),
             stalled
@@ -348,7 +342,7 @@ mod tests {
         let state = state(Side::Old, |it| it.set_phase(Phase::Unpaired));
         let stalled = of_cluster(&state, state.heartbeat_at + 2 * SILENT_AFTER).unwrap();
         assert_eq!(stalled.cause, Cause::MigrationStalled);
-        assert!(!stalled.detail.contains("ctl follow"));
+        assert!(!stalled.detail.contains("without proxies"));
         assert!(of_load(&state).is_some());
     }
 

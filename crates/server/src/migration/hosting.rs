@@ -13,7 +13,6 @@ use http::Request;
 use hyper::body::Incoming;
 use quorate::NodeId;
 use quorate::health::Cause;
-use quorate_kv::Feature;
 use tokio::sync::{Mutex, mpsc, watch};
 
 use super::state::State;
@@ -137,8 +136,7 @@ fn should_host(node: &Node, state: &State) -> bool {
     }
     if state.pairing.is_none() {
         // A leader without the flag learns of the migration only from the first pairing, so a follower has to store it.
-        let is_own_turn = leader == raft.id || state.is_silent(Instant::now());
-        return is_own_turn && node.members_without(Feature::Takeover).is_empty();
+        return leader == raft.id || state.is_silent(Instant::now());
     }
 
     let verdict = node.replica().health();

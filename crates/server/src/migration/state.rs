@@ -91,7 +91,7 @@ impl State {
         self.pairing.as_ref()?.takeover.as_deref()
     }
 
-    /// True if a member has to run the replicator, as opposed to `quorate ctl follow run` or nothing.
+    /// True if a member has to run the replicator, which cannot continue a migration without proxies.
     pub(super) fn needs_host(&self) -> bool {
         let is_external = self.pairing.is_some() && self.takeover().is_none();
         self.stage().needs_replicator() && !is_external
@@ -116,9 +116,7 @@ impl State {
     }
 
     pub(super) fn is_silent(&self, now: Instant) -> bool {
-        // A cluster that was restored with `--follow` has a pairing before any replicator has run.
-        let has_never_run = !self.needs_host() && self.pairing.as_ref().is_some_and(|it| !it.is_active());
-        has_never_run || self.heartbeat_age(now) > SILENT_AFTER
+        self.pairing.as_ref().is_some_and(Pairing::lacks_takeover) || self.heartbeat_age(now) > SILENT_AFTER
     }
 
     /// The replicator's problems. They can name keys and users.

@@ -18,12 +18,12 @@ use serde_json::json;
 use tonic::body::Body;
 use tonic::codegen::Service;
 
-use crate::ETCD_VERSION;
 use crate::connection::calls::RequestHandler;
 use crate::metrics::Format;
 use crate::node::Node;
 use crate::pages::probes;
 use crate::routing::request_router::{CountedResponse, ResponseFuture};
+use crate::{CLUSTER_VERSION, ETCD_VERSION};
 
 /// The HTTP pages.
 #[derive(Clone)]
@@ -85,14 +85,14 @@ async fn not_found() -> Response {
 
 async fn version(State(node): State<Arc<Node>>) -> Response {
     let cluster = if node.has_leader() {
-        node.cluster_version()
+        CLUSTER_VERSION
     } else {
         "not_decided"
     };
     let body = json!({
         "etcdserver": ETCD_VERSION,
         "etcdcluster": cluster,
-        "storage": node.cluster_version(),
+        "storage": CLUSTER_VERSION,
         "quorate": env!("CARGO_PKG_VERSION"),
     });
     axum::Json(body).into_response()

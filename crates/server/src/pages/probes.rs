@@ -15,8 +15,9 @@ use axum::extract::{Query as UrlQuery, State};
 use axum::response::Response;
 use axum::routing::any;
 use http::StatusCode;
+use quorate::NodeId;
 use quorate::managed::is_standby;
-use quorate::{Configuration, NodeId};
+use quorate::members::Configuration;
 use quorate_etcd_api::EtcdError;
 use quorate_kv::{Alarm, AlarmKind};
 use serde::Deserialize;
@@ -324,7 +325,8 @@ const NO_LEADER: &str = "RAFT NO LEADER";
 
 #[cfg(test)]
 mod tests {
-    use quorate::{MemberInfo, Target};
+    use quorate::Target;
+    use quorate::members::MemberInfo;
 
     use super::*;
 

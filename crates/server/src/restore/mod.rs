@@ -17,7 +17,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use quorate::archive::{ArchiveConfig, ArchiveError, Scratch, Watch};
 use quorate::backup::{Restoration, Staging, refuse_unless_empty};
-use quorate::segments::Segments;
+use quorate::machine::segments::Segments;
 use quorate::storage::ancestry::Ancestry;
 use quorate::storage::predecessor::Predecessor;
 use quorate::storage::{Beginning, OsDisk, StorageError};
@@ -130,7 +130,6 @@ impl Restore {
                 compact: self.mark_compacted,
             },
             member: self.member.clone(),
-            is_closed: false,
             access: AccessRule::restored(),
         })
     }
@@ -144,7 +143,6 @@ pub struct CheckedRestore {
     bump: RevisionBump,
     member: ServerConfig,
     warning: Option<String>,
-    is_closed: bool,
     access: AccessRule,
     ancestry: Ancestry,
 }
@@ -154,11 +152,6 @@ impl CheckedRestore {
     #[must_use]
     pub fn warning(&self) -> Option<&str> {
         self.warning.as_deref()
-    }
-
-    /// Makes the new cluster refuse writes and keep its leases, so that it can follow the cluster of the backup.
-    pub fn close(&mut self) {
-        self.is_closed = true;
     }
 
     /// Selects the users and roles of the new cluster. By default, they are those in the file.
@@ -210,9 +203,8 @@ impl CheckedRestore {
     /// See [`RestoreError`]. If it fails, no restored data is left in the data directory.
     pub fn write(self, stop: &AtomicBool) -> Result<Restored, RestoreError> {
         let backup = &self.backup;
-        let salt = Salt::of(backup.digest(), self.bump);
+        let mut salt = Salt::of(backup.digest(), self.bump);
         let staging = self.staging;
-        let mut salt = if self.is_closed { salt.of_closed() } else { salt };
 
         // The users can change between two members' restores. Those members must then refuse each other.
         let restored_access = backup.access()?;
@@ -228,9 +220,6 @@ impl CheckedRestore {
             let mut imported =
                 imported.map_err(|error| io::Error::other(refusal.insert(error).to_string()))?;
             imported.keyspace.set_access(access);
-            if self.is_closed {
-                imported.keyspace.close();
-            }
             Ok(StoredKeyspace {
                 keyspace: imported.keyspace,
                 orphans: imported.orphans,
@@ -348,8 +337,8 @@ fn io_error_at(path: &Path) -> impl FnOnce(io::Error) -> StorageError {
     |source| StorageError::Io { path, source }
 }
 
-fn of_staging(error: quorate::BackupError) -> RestoreError {
-    let quorate::BackupError::File { path, source } = error else {
+fn of_staging(error: quorate::backup::BackupError) -> RestoreError {
+    let quorate::backup::BackupError::File { path, source } = error else {
         return RestoreError::Write(quorate::StartError::System(io::Error::other(error)));
     };
     if source.kind() == io::ErrorKind::DirectoryNotEmpty {

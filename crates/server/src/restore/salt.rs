@@ -43,11 +43,6 @@ impl Salt {
         Salt::of(&Sha256::digest(position.as_flattened()).into(), bump)
     }
 
-    /// The salt for the same state in a cluster that is to follow another.
-    pub(super) fn of_closed(&self) -> Salt {
-        Salt::of(&Sha256::digest(&self.0).into(), RevisionBump::default())
-    }
-
     /// The salt for the same state with other users and roles.
     pub(super) fn with_access(&self, list: &AccessList) -> Salt {
         let digest = Sha256::new()

@@ -5,7 +5,6 @@ use std::io;
 use quorate::config::Host;
 use thiserror::Error;
 
-use crate::compat::SaltError;
 use crate::config::ConfigError;
 use crate::remedy::RepairSteps;
 use crate::url::Url;
@@ -36,9 +35,6 @@ pub enum StartError {
          --initial-cluster-state is \"existing\"): {0}"
     )]
     Join(quorate::InquiryError),
-    /// Never returned: no start reads the salt of a restored member.
-    #[error(transparent)]
-    Restored(SaltError),
     /// The data directory was taken over by another member or cluster while this member started.
     #[error(transparent)]
     Foreign(quorate::StartError),
@@ -77,12 +73,6 @@ pub enum StartError {
         /// The steps that replace the member.
         way_back: Box<RepairSteps>,
     },
-    /// The survivor that the list of members names cannot make a new cluster of its data, for this reason.
-    #[error(
-        "failed to recover the cluster from this member's data, as requested by the `recover` line in \
-         the members file: {0}"
-    )]
-    Recovery(String),
     /// The data cannot be opened, belongs to another member or cluster, or is in use.
     #[error(transparent)]
     Replica(quorate::StartError),

@@ -19,10 +19,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::managed::is_standby;
-use quorate::{
-    Configuration, ConfigurationError, MemberContext, MemberInfo, MemberKind, NodeId, ReconfigureError,
-    RoleKind, Target,
-};
+use quorate::members::{Configuration, ConfigurationError, MemberInfo, MemberKind};
+use quorate::raft::RoleKind;
+use quorate::{MemberContext, NodeId, ReconfigureError, Target};
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::cluster_server::Cluster as ClusterRpc;
 use quorate_etcd_api::etcdserverpb::*;

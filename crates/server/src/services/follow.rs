@@ -41,19 +41,10 @@ impl Follow {
         let bytes = request.into_inner();
         // An entry that cannot be decoded would stop every member.
         let Ok(Some(entry)) = FollowEntry::decode(&bytes) else {
-            let problem = "quorate: malformed replication request; run `quorate ctl follow` from the same \
+            let problem = "quorate: malformed replication request; run `quorate migrate` from the same \
                  Quorate release as this member";
             return Err(Status::invalid_argument(problem));
         };
-        // A member that is added later must not hold the replicator up. If its release is too old, it cannot read the
-        // log or a snapshot, and stops before it becomes a voter.
-        let lacking = node.members_without(entry.required_feature()).join(", ");
-        if !lacking.is_empty() && entry.epoch == 0 {
-            let problem = format!(
-                "quorate: live migration cannot begin until these members are started or upgraded: {lacking}"
-            );
-            return Err(Status::failed_precondition(problem));
-        }
         if entry.may_grow() && !node.space.admits(bytes.len(), node.shared()) {
             return Err(EtcdError::NoSpace.into());
         }

@@ -15,7 +15,6 @@ use tonic::codegen::BoxStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
-use crate::ETCD_VERSION;
 use crate::auth::{About, session};
 use crate::background::features::minor;
 use crate::corruption::finish_hash;
@@ -25,6 +24,7 @@ use crate::node::{Node, answer};
 use crate::pages::verdict::with_troubles;
 use crate::services::{RpcResult, StreamTermination, snapshot, unexpected};
 use crate::translate;
+use crate::{CLUSTER_VERSION, ETCD_VERSION};
 
 /// The gRPC service.
 pub(crate) struct Maintenance {
@@ -155,7 +155,7 @@ impl MaintenanceRpc for Maintenance {
             raft_applied_index: raft.applied_index.0,
             errors,
             is_learner: !raft.configuration.is_voter(raft.id),
-            storage_version: self.node.cluster_version().to_owned(),
+            storage_version: CLUSTER_VERSION.to_owned(),
             db_size_quota: translate::int64(self.node.quota_bytes()),
             // There is no older data format, so downgrades do not exist.
             downgrade_info: Some(DowngradeInfo::default()),
@@ -243,7 +243,7 @@ impl MaintenanceRpc for Maintenance {
                 self.node.confirm_current().await?;
                 Ok(Response::new(DowngradeResponse {
                     header: Some(self.node.header_now()),
-                    version: minor(self.node.cluster_version()).to_owned(),
+                    version: minor(CLUSTER_VERSION).to_owned(),
                 }))
             }
             // etcd's table of errors has no entry for this case, only the text.

@@ -1,7 +1,8 @@
 //! Metadata of requests and responses about members, for information that has no field in etcd's messages.
 
 use quorate::managed::is_standby;
-use quorate::{Configuration, MemberContext, MemberKind, NodeId};
+use quorate::members::{Configuration, MemberKind};
+use quorate::{MemberContext, NodeId};
 use quorate_etcd_api::etcdserverpb::Member;
 use tonic::Status;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};

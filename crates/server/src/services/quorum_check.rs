@@ -15,8 +15,10 @@ use std::collections::BTreeSet;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use quorate::members::{Configuration, MemberKind};
+use quorate::raft::{RoleKind, Status as RaftStatus};
 use quorate::timeouts::QUESTION_TIMEOUT;
-use quorate::{Configuration, MemberContext, MemberKind, NodeId, RoleKind, Status as RaftStatus, Target};
+use quorate::{MemberContext, NodeId, Target};
 use quorate_etcd_api::EtcdError;
 use tonic::Status;
 
@@ -243,7 +245,7 @@ mod tests {
     #[test]
     fn who_is_to_vote_counts_as_a_voter() {
         let settled = members(1);
-        let target = Target::of(&settled).with_voter(NodeId(2), quorate::MemberInfo::default());
+        let target = Target::of(&settled).with_voter(NodeId(2), quorate::members::MemberInfo::default());
         let members = settled.with_learning_voters(&target.unwrap());
         let alone = census(&[1], &[1]);
         assert_eq!(alone.check_voter(&members), FEW);

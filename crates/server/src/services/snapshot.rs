@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorate::EntryId;
 use quorate::backup::Freshness;
 use quorate::config::ClusterId;
+use quorate::raft::EntryId;
 use quorate::storage::OsDisk;
 use quorate::storage::ancestry::Ancestry;
 use quorate_backup::export::{Contents, ExportError, measure, write};
@@ -190,7 +190,7 @@ impl Pieces<'_> {
             header: None,
             remaining_bytes,
             blob,
-            version: self.making.node.cluster_version().to_owned(),
+            version: crate::CLUSTER_VERSION.to_owned(),
         };
         let sending = tokio::time::timeout(TIMEOUT, self.making.outlet.send(Ok(response)));
         match self.making.runtime.block_on(sending) {

@@ -1,6 +1,8 @@
 //! Translation of errors into etcd's status codes and texts.
 
-use quorate::{ProposeError, ReadError, ReconfigureError, Rejection, TransferError};
+use quorate::error::TransferError;
+use quorate::raft::Rejection;
+use quorate::{ProposeError, ReadError, ReconfigureError};
 use quorate_etcd_api::EtcdError;
 use quorate_kv::Error;
 use tonic::Status;

@@ -40,7 +40,7 @@ pub(crate) use troubles::Trouble;
 pub(crate) use watchers::WatchPosition;
 
 use self::files::Files;
-use self::history::{Event, History, Sample};
+use self::history::{Event, History};
 use self::notices::Notice;
 use self::watchers::Watchers;
 use crate::node::Node;
@@ -125,18 +125,6 @@ pub(crate) async fn report(
     report["name"] = text::shown(node.name_of(id).as_bytes()).into();
     report["now"] = unix_time().into();
     Ok(report)
-}
-
-/// The calls and syncs of each second from `since` on. These seconds count from `start`, in seconds since 1970.
-pub(crate) fn load_by_second(node: &Node, start: u64, since: u64) -> Value {
-    let samples = node.usage.history.lock().samples(1, start.saturating_add(since));
-    let json = |sample: Sample| {
-        let Sample {
-            reads, writes, syncs, ..
-        } = sample;
-        json!({"second": sample.time - start, "reads": reads, "writes": writes, "syncs": syncs})
-    };
-    samples.into_iter().map(json).collect()
 }
 
 async fn top(node: &Arc<Node>, span: Duration) -> Value {

@@ -33,11 +33,7 @@ pub(crate) fn base64(bytes: &[u8]) -> String {
 
 /// A size in decimal units, as the dashboard shows sizes.
 pub(super) fn size(bytes: u64) -> String {
-    let units = [(1_000_000_000, "GB"), (1_000_000, "MB"), (1000, "kB")];
-    match units.into_iter().find(|(unit, _)| bytes >= *unit) {
-        Some((unit, name)) => format!("{:.1} {name}", bytes as f64 / unit as f64),
-        None => format!("{bytes} B"),
-    }
+    bytesize::ByteSize(bytes).display().si().to_string()
 }
 
 /// A number of seconds in words.

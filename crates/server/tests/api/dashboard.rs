@@ -1,13 +1,11 @@
 //! The dashboard's calls: the rights that each needs, and their pages. tests/browser has the tests of the page.
 
-use std::time::Duration;
-
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_etcd_api::authpb::permission::Type;
 use quorate_server::DashboardMode;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, check_says, leased_put, retry_within};
+use crate::harness::{Cluster, check_says, leased_put};
 use crate::http::{fetch, get, post};
 use crate::users::{cluster, guard};
 
@@ -58,7 +56,6 @@ fn reads() -> Vec<(&'static str, Value)> {
     vec![
         ("list", range("a/", "b0")),
         ("search", range("\0", "\0")),
-        ("changes", range("b/", "b0")),
         ("undo/preview", undo("b/")),
         ("leases", json!({})),
         ("v3/kv/range", range("b/secret", "")),
@@ -153,7 +150,7 @@ async fn a_user_has_the_rights_of_its_roles() {
     check(&cluster, alice, &foreign, 403, "permission denied").await;
     check(&cluster, root.token(), &foreign, 200, "").await;
 
-    let own_reads = ["list", "search", "changes", "v3/kv/range"].map(|name| (name, range("a/", "a0")));
+    let own_reads = ["list", "search", "v3/kv/range"].map(|name| (name, range("a/", "a0")));
     let own_reads = [&own_reads[..], &[("undo/preview", undo("a/"))]].concat();
     let own_write = [("v3/kv/txn", txn("a/1"))];
     check(&cluster, alice, &[("status", json!({}))], 200, "members").await;
@@ -276,37 +273,6 @@ async fn an_undo_is_refused_if_a_lease_has_ended_since_its_preview() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_page_of_an_earlier_release_gets_its_calls_and_fields() {
-    let cluster = with_secret().await;
-    cluster.client(0).put("b/secret", "y").await;
-    let mut request = range("b/", "b0");
-    request["target"] = 2.into();
-    let (_, page) = call(&cluster, None, "changes", &request).await;
-    let change = &page["entries"][0];
-    assert_eq!(keys(&page), ["b/secret"]);
-    assert_eq!(change["then"]["value"], base64("x"));
-    assert_eq!(change["now"]["value"], base64("y"));
-
-    let is_sampled = |status: &Value| {
-        let mut load = status["past"]["load"].as_array().unwrap().iter();
-        load.any(|second| second["writes"][0] != 0) && status["past"]["leaders"][0].is_object()
-    };
-    let status = retry_within(Duration::from_secs(120), async || {
-        let (_, status) = call(&cluster, None, "status", &json!({})).await;
-        if is_sampled(&status) {
-            Ok(status)
-        } else {
-            Err(status)
-        }
-    })
-    .await;
-    assert_eq!(status["past"]["leaders"][0]["name"], status["members"][0]["name"]);
-    assert_eq!(status["members"][0]["connected"], true);
-    let (_, later) = call(&cluster, None, "status", &json!({"since": 100_000})).await;
-    assert_eq!(later["past"]["load"], json!([]));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn bad_requests_are_refused() {
     let cluster = cluster(1).await;
     let bad = [
@@ -317,8 +283,6 @@ async fn bad_requests_are_refused() {
         ("undo/preview", json!({"by": "prefix"})),
         ("undo/preview", json!({"by": "namespace", "keys": base64("a/b")})),
         ("status", json!({"member": "n1"})),
-        ("changes", json!({"key": "AA==", "target": 99})),
-        ("status", json!({"since": "x"})),
         ("leases", json!({"skip": -1})),
         ("load", json!({"since": "x"})),
         ("revision", json!({"secondsAgo": "long"})),

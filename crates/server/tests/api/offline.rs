@@ -1,13 +1,13 @@
 //! Backups from the data directories of stopped members.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+use std::{fs, io};
 
 use bytes::Bytes;
 use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
-use quorate::{Config, EntryId, Replica};
+use quorate::raft::EntryId;
+use quorate::{Config, Replica};
 use quorate_etcd_api::etcdserverpb::RangeResponse;
 use quorate_server::offline::Entries;
 use quorate_server::{Losses, OfflineState, OfflineStateError, ServerConfig};
@@ -231,23 +231,6 @@ async fn the_last_survivor_gives_what_may_have_been_acknowledged_or_only_what_wa
     let committed = OfflineState::load(&config.data_dir, Entries::Committed, Losses::Refused).unwrap();
     assert_eq!(committed.uncommitted(), 0);
     assert!(committed.last_entry() < state.last_entry());
-
-    check_deprecated_read_defaults_to_all_entries(&config.data_dir, &state, &committed);
-}
-
-#[allow(deprecated)]
-fn check_deprecated_read_defaults_to_all_entries(dir: &Path, all: &OfflineState, committed: &OfflineState) {
-    let by_default = OfflineState::read(dir, Default::default(), Losses::Refused).unwrap();
-    assert_eq!(by_default.last_entry(), all.last_entry());
-
-    for (entries, expected) in [
-        (quorate_server::Entries::default(), all),
-        (quorate_server::Entries::All, all),
-        (quorate_server::Entries::Committed, committed),
-    ] {
-        let state = OfflineState::read(dir, entries, Losses::Refused).unwrap();
-        assert_eq!(state.last_entry(), expected.last_entry(), "{entries:?}");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

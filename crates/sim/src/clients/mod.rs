@@ -15,7 +15,7 @@ mod session;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use quorate_node::sessions::TimeToLive;
+use quorate_node::application::sessions::TimeToLive;
 use quorate_raft::{Index, NodeId};
 
 use crate::history::{Action, Answer, History, Key, OperationId, Value};

@@ -11,8 +11,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_node::contract::Machine;
 use quorate_node::driver::{DriverInput, Failure};
-use quorate_node::machine::Machine;
 use quorate_raft::invariants::View;
 use quorate_raft::{Event, Term};
 

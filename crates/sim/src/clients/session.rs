@@ -5,7 +5,7 @@
 //! - When a session ends, the name of the command under way is lost: nobody can find out any more if it was
 //!   applied.
 
-use quorate_node::sessions::{self, Outstanding, Refusal, Seq, SessionId, TimeToLive};
+use quorate_node::application::sessions::{self, Outstanding, Refusal, Seq, SessionId, TimeToLive};
 
 use super::{Clients, Current, RequestId, Requester, Submission, Wake};
 use crate::invariant::{Invariant, Violation};

@@ -11,7 +11,7 @@ use quorate_kv::{
     AuthSwitch, Change, DeferredReads, Error, ExpiryProbe, KeyRange, Keyspace, LeaseClock, LeaseEvent,
     LeaseId, LogEntry, Projection, Proposal, Range, Response, Revision, Storage, WatchHub, WindowCheckpoint,
 };
-use quorate_node::machine::{ApplyError, RestoreError};
+use quorate_node::contract::{ApplyError, RestoreError};
 use quorate_raft::{Index, NodeId};
 use quorate_segments::Segments;
 

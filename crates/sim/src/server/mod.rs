@@ -13,8 +13,8 @@ use std::time::Duration;
 use quorate_node::apply::SnapshotPolicy;
 use quorate_node::codec::Incarnation;
 use quorate_node::codec::frame::ClusterId;
+use quorate_node::contract::Machine;
 use quorate_node::founding::Founders;
-use quorate_node::machine::Machine;
 use quorate_node::member::{Member, Settings};
 use quorate_node::startup::Hold;
 use quorate_node::storage::{

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_node::admission::Admission;
 use quorate_node::apply::Applier;
 use quorate_node::clock::ClockReading;
-use quorate_node::machine::Machine;
+use quorate_node::contract::Machine;
 use quorate_node::maintenance::{Maintenance, RecordRepair};
 use quorate_node::member::Member;
 use quorate_node::saver::Saver;

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_node::sessions::{Command, Outstanding, Refusal, Seq, SessionId, TimeToLive};
-use quorate_node::{DriverInput, Failure};
+use quorate_node::application::sessions::{Command, Outstanding, Refusal, Seq, SessionId, TimeToLive};
+use quorate_node::driver::{DriverInput, Failure};
 use quorate_raft::{Consistency, Entry, Index, NodeId, Payload, Rejection};
 
 use super::cluster::{Cluster, Event};

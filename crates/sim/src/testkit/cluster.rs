@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_node::SessionLimits;
+use quorate_node::application::sessions::SessionLimits;
 use quorate_node::saver::SaveStep;
 use quorate_raft::{Configuration, Limits, NodeId, SendSnapshot};
 

@@ -10,13 +10,13 @@ use bytes::{Bytes, BytesMut};
 use quorate_node::apply::{Applier, Respond};
 use quorate_node::cluster_clock::ClusterClock;
 use quorate_node::codec::frame::{self, Frame};
-use quorate_node::contract::{Program, Tick};
+use quorate_node::contract::{Machine, Program, Tick};
 use quorate_node::driver::{Driver, DriverInput, InputOf};
+use quorate_node::health;
 use quorate_node::member::{self, Settings, StartFailure};
 use quorate_node::saver::{SaveStep, Saver, SaverOutput};
 use quorate_node::storage::Storage;
 use quorate_node::transfer::{self, Receiver, Sender, Stream};
-use quorate_node::{Machine, health};
 use quorate_raft::{Configuration, Delivery, EntryId, Index, MemberKind, NodeId, RoleKind, SendSnapshot};
 
 use super::cluster::{Cluster, Event, FIRST_DAY, Work};

@@ -32,7 +32,8 @@ use std::fmt::{Debug, Display};
 use std::ops::Range;
 use std::panic::Location;
 
-use quorate_node::{Sessions, StateMachine, Typed};
+use quorate_node::application::sessions::Sessions;
+use quorate_node::application::{StateMachine, Typed};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -61,7 +62,7 @@ use program::{Around, Closures, Outcome, Program, Queries, Release};
 /// # Examples
 ///
 /// ```
-/// # use quorate_node::StateMachine;
+/// # use quorate_node::application::StateMachine;
 /// use quorate_sim::Simulation;
 ///
 /// #[derive(Default, serde::Serialize, serde::Deserialize)]

@@ -13,16 +13,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_node::application::encoding::{self, Digest};
+use quorate_node::application::sessions::{self, Refusal, SessionId, SessionLimits, Sessions};
 use quorate_node::application::supervisor::Notices;
-use quorate_node::apply::{Applier, ApplyFailure, ApplyTask, Progress, Reading, Respond};
-use quorate_node::contract::{Tick, TooNew};
+use quorate_node::application::{Repeatable, StateMachine, Typed};
+use quorate_node::apply::{Applier, ApplyFailure, ApplyTask, Progress, Reading, Respond, SnapshotPolicy};
+use quorate_node::contract::{Machine, Tick, TooNew};
+use quorate_node::driver::Failure;
 use quorate_node::member::{Member, Settings, StartFailure};
 use quorate_node::saver::{SaveReply, SaveStep, Saver};
-use quorate_node::sessions::{self, Refusal, SessionId};
 use quorate_node::storage::{Opened, Snapshots, Storage, StorageError};
-use quorate_node::{
-    Failure, Machine, Repeatable, SessionLimits, Sessions, SnapshotPolicy, StateMachine, Typed,
-};
 use quorate_raft::{EntryId, SnapshotMeta};
 use quorate_wal::Disk;
 

@@ -2,8 +2,8 @@
 
 use std::{fs, io};
 
-use quorate_node::Machine;
 use quorate_node::apply::ApplyFailure;
+use quorate_node::contract::Machine;
 use quorate_raft::EntryId;
 use quorate_wal::copy_folder;
 use tempfile::TempDir;

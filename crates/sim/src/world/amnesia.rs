@@ -305,7 +305,7 @@ impl Amnesia {
         };
         // The caller compares the start records.
         let welcome = Welcome {
-            version: hello.version,
+            release: hello.release,
             incarnation: hello.incarnation,
             start: None,
             origin: hello.origin,

@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_node::apply::Reading;
+use quorate_node::contract::Machine;
 use quorate_node::driver::DriverInput;
-use quorate_node::machine::Machine;
 use quorate_raft::{Consistency, MemberKind, NodeId, RoleKind};
 
 use super::Wiring;

@@ -53,8 +53,6 @@ struct Transfer {
     from: (NodeId, Life),
     request: SendSnapshot,
     sender: Sender,
-    /// The version of the protocol. Some transfers go as to a member of an older release.
-    version: u32,
     /// True if a part of a listed snapshot has been sent.
     has_answered: bool,
     rng: Rng,
@@ -77,7 +75,7 @@ struct Pipe {
 pub(super) enum Dialed {
     TransferEnded,
     Unreachable,
-    Connected { pipe: PipeId, version: u32 },
+    Connected(PipeId),
 }
 
 /// The next thing that reaches one end of a stream.
@@ -105,7 +103,7 @@ pub(super) struct Inbound {
 }
 
 impl Transfers {
-    /// Registers a transfer, and draws the protocol version that it uses.
+    /// Registers a transfer.
     pub(super) fn add_transfer(
         &mut self,
         env: &Environment,
@@ -116,16 +114,11 @@ impl Transfers {
         sender: Sender,
     ) -> TransferId {
         let number = cluster.network_mut().begin_transfer();
-        let mut rng = Rng::new(env.seed(), rng::Stream::Transfer(number));
+        let rng = Rng::new(env.seed(), rng::Stream::Transfer(number));
         let transfer = Transfer {
             from: (node, life),
             request,
             sender,
-            version: match rng.below(8) {
-                0 => frame::LISTS_SINCE - 1,
-                1 => frame::LISTS_SINCE,
-                _ => frame::VERSION,
-            },
             has_answered: false,
             rng,
         };
@@ -145,7 +138,6 @@ impl Transfers {
             return Dialed::TransferEnded;
         };
         let from = transfer.from.0;
-        let version = transfer.version;
         let peer = transfer.request.announcement.from;
         let to = hosts.route(env, from, transfer.request.announcement.to);
         let Some(to) = to.filter(|to| cluster.server(*to).process.is_some()) else {
@@ -162,10 +154,7 @@ impl Transfers {
             mark: None,
         };
         self.pipes.insert(pipe_id, pipe);
-        Dialed::Connected {
-            pipe: pipe_id,
-            version,
-        }
+        Dialed::Connected(pipe_id)
     }
 
     /// Ends the transfers that a process was sending, and breaks the streams to it.
@@ -205,13 +194,13 @@ impl Transfers {
             corruption.note_inherited_loss(to.0);
         }
         for frame in frames {
-            self.mark_frame(env, pipe, &frame);
+            self.mark_frame(pipe, &frame);
             self.send_frame(env, cluster, links, pipe, End::Receiver, &frame);
         }
         sent
     }
 
-    fn mark_frame(&mut self, env: &Environment, id: PipeId, frame: &Frame) {
+    fn mark_frame(&mut self, id: PipeId, frame: &Frame) {
         let (pipe, transfer) = self.stream(id);
         if let Frame::ListOffer(_) = frame {
             pipe.mark = Some(if transfer.has_answered {
@@ -219,8 +208,6 @@ impl Transfers {
             } else {
                 Mark::ListReceived
             });
-        } else if env.has_keyspace() && transfer.version < frame::LISTS_SINCE {
-            pipe.mark = Some(Mark::ListExported);
         }
         transfer.has_answered |= matches!(frame, Frame::Fetched(_));
     }

@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, SystemTime};
 
-use quorate_node::StateMachine;
-use quorate_node::machine::Context;
+use quorate_node::application::StateMachine;
+use quorate_node::application::supervisor::Context;
 use quorate_sim::{Random, Simulation};
 use serde::{Deserialize, Serialize};
 

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_node::StateMachine;
-use quorate_node::machine::Context;
+use quorate_node::application::StateMachine;
+use quorate_node::application::supervisor::Context;
 use quorate_sim::Simulation;
 use serde::{Deserialize, Serialize};
 

@@ -37,7 +37,7 @@ fn check_found(result: Result<Summary, Counterexample>, most_steps: usize, parts
 /// Implements `StateMachine` for a type without queries.
 macro_rules! machine {
     ($(<const $version:ident>)? for $state:ty: $command:ty => $response:ty; $($items:item)*) => {
-        impl<$(const $version: u32)?> quorate_node::StateMachine for $state {
+        impl<$(const $version: u32)?> quorate_node::application::StateMachine for $state {
             type Command = $command;
             type Response = $response;
             type Query = ();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_node::machine::{Context, Publishes};
+use quorate_node::application::supervisor::{Context, Publishes};
 use quorate_sim::{Counterexample, Random, Simulation, Summary};
 use serde::{Deserialize, Serialize};
 
@@ -42,7 +42,7 @@ fn commands<S>(random: &mut Random, _: &S) -> Command {
     }
 }
 
-fn upgrade<S: quorate_node::StateMachine<Response = bool>>(
+fn upgrade<S: quorate_node::application::StateMachine<Response = bool>>(
     commands: fn(&mut Random, &S) -> S::Command,
 ) -> Simulation<S, First> {
     Simulation::new(commands).upgrade_from::<First>(self::commands)

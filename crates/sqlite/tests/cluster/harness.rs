@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate::blocking::wait;
-use quorate::{Config, ReplicaOf, StateMachine, Status};
+use quorate::raft::Status;
+use quorate::{Config, ReplicaOf, StateMachine};
 use tempfile::TempDir;
 
 use super::app::{Query, Rows};

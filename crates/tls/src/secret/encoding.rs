@@ -16,8 +16,7 @@ impl ClusterSecret {
     /// # Errors
     /// If the bytes do not contain exactly one intact secret.
     pub fn parse(bytes: &[u8]) -> Result<Self, SecretError> {
-        let text = decode_text(bytes).ok_or(SecretError::NotText)?;
-        Self::split(&text).map(|(_, secret, _)| secret)
+        Self::split(&decode_text(bytes)).map(|(_, secret, _)| secret)
     }
 
     /// Returns the text before the secret, the secret, and the text after it. Neither text contains a line of a secret.

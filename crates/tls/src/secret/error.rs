@@ -9,12 +9,6 @@ use crate::files::TlsError;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SecretError {
-    /// The bytes are neither UTF-8 nor UTF-16.
-    #[error(
-        "cannot read the cluster secret: the file is truncated or is not text; copy it \
-         again, or save it as UTF-8"
-    )]
-    NotText,
     /// The text contains no secret.
     #[error("no cluster secret found: the file is truncated or is the wrong file; copy the entire original")]
     Missing,

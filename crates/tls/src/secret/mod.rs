@@ -91,7 +91,7 @@ impl ClusterSecret {
     /// If the file cannot be read or written, or this secret does not [follow](Self::check_follows) the one in it.
     pub fn replace_in(&self, file: &Path) -> Result<(), TlsError> {
         let replaced = self.substitute(&files::read(file)?);
-        replace_private_file(file, &replaced.map_err(|problem| problem.in_file(file))?)
+        replace_private_file(file, replaced.map_err(|problem| problem.in_file(file))?)
     }
 
     /// The secret's identity and its progress through rotations.
@@ -168,16 +168,22 @@ impl ClusterSecret {
         self.previous.iter().chain([&self.current])
     }
 
-    /// Returns the text of a file with this secret in place of its predecessor.
-    fn substitute(&self, bytes: &[u8]) -> Result<String, SecretError> {
-        let text = decode_text(bytes).ok_or(SecretError::NotText)?;
+    /// Returns the contents of a file with this secret in place of its predecessor.
+    fn substitute(&self, bytes: &[u8]) -> Result<Vec<u8>, SecretError> {
+        let text = decode_text(bytes);
         let (before, earlier, after) = Self::split(&text)?;
         self.check_follows(&earlier)?;
         let mut block = self.to_text();
         if text.contains("\r\n") {
             block = block.replace('\n', "\r\n");
         }
-        Ok(format!("{before}{block}{after}"))
+
+        // This encoding maps each byte to a character and back, so comments in any encoding keep their bytes.
+        let (original, encoding, _) = encoding_rs::WINDOWS_1252.decode(bytes);
+        let mut lines = Vec::from_iter(original.split_inclusive('\n'));
+        let old_block = before.lines().count()..lines.len() - after.lines().count();
+        lines.splice(old_block, [block.as_str()]);
+        Ok(encoding.encode(&lines.concat()).0.into_owned())
     }
 }
 

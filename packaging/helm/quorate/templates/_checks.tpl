@@ -22,14 +22,8 @@
 {{- else if and (eq .Values.tls.source "cert-manager") (.Capabilities.APIVersions.Has "apps/v1/StatefulSet") (not (.Capabilities.APIVersions.Has "cert-manager.io/v1")) -}}
   {{- fail "cert-manager is not installed in this Kubernetes cluster; install cert-manager or set tls.source to helm" -}}
 {{- end -}}
-{{- with include "quorate.recover" . -}}
-  {{- $survivors := list -}}
-  {{- range until (ternary 2 $size $.Values.witness) -}}
-    {{- $survivors = append $survivors (printf "%s-%d" $name .) -}}
-  {{- end -}}
-  {{- if not (regexMatch (printf "^(%s) [0-9a-fA-F]{1,16} [0-9]+@[0-9]+$" (join "|" $survivors)) .) -}}
-    {{- fail (printf `invalid recover value: expected NAME CLUSTER-ID INDEX@TERM, where NAME is one of "%s"; copy the value from the surviving member's log` (join `", "` $survivors)) -}}
-  {{- end -}}
+{{- if .Values.recover -}}
+  {{- fail (printf "the value `recover` is not supported; remove it, and run `kubectl exec -it %s-0 -- quorate recover` after quorum loss" $name) -}}
 {{- end -}}
 {{- end }}
 

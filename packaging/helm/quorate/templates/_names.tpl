@@ -42,11 +42,6 @@ labels:
 {{- end }}
 {{- end }}
 
-{{/* The value `recover`, which may be a copy of the whole line in the log. */}}
-{{- define "quorate.recover" -}}
-{{ .Values.recover | trim | trimPrefix "recover " }}
-{{- end }}
-
 {{/* The value `history` for the flag, which has no unit for days. Helm reads the numbers of a file as floats. */}}
 {{- define "quorate.history" -}}
 {{- $history := .Values.history -}}

@@ -10,6 +10,3 @@ data:
     {{- range until (int .Values.size) }}
     {{ $name }}-{{ . }}={{ $name }}-{{ . }}.{{ include "quorate.domain" $ }}:2380{{ if and $.Values.witness (eq . 2) }} witness{{ end }}
     {{- end }}
-    {{- with include "quorate.recover" . }}
-    recover {{ . }}
-    {{- end }}

@@ -1,5 +1,5 @@
 use super::*;
-use quorate_ctl::cluster_file::{ExternalTls, Settings, TlsMode, parse_members};
+use quorate_operations::cluster_file::{ExternalTls, Settings, TlsMode, parse_members};
 use quorate_tls::ClusterSecret;
 
 const MEMBERS: &str = "a=127.0.0.1\nb=192.0.2.2\nc=192.0.2.3";

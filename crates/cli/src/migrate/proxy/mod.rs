@@ -13,9 +13,10 @@ mod succession;
 use crate::{logging, process};
 use anyhow::Context;
 use clap::Args;
-use quorate_ctl::{ClusterFlags, connector, output};
+use quorate_ctl::{ClusterFlags, connector};
 use quorate_migration::Side;
 use quorate_migration::directive::Route;
+use quorate_operations::terminal::output;
 use quorate_proxy::state::{State, StateFile};
 use quorate_proxy::{Server, control};
 use quorate_replicator::{Cluster, Error};
@@ -40,7 +41,7 @@ pub(crate) struct Options {
     /// Register with a recreated Quorate cluster, provided that all proxies forward to etcd
     #[arg(long, env = "QUORATE_PROXY_PAIR_AGAIN")]
     pair_again: bool,
-    /// Recover lost state from Quorate alone if no other proxy answers. After a forced rollback, this causes split brain
+    /// Register, or recover lost state, even if no other proxy answers. After a rollback, this can cause split brain
     #[arg(long, env = "QUORATE_PROXY_ASSUME_NO_FORCED_ROLLBACK")]
     assume_no_forced_rollback: bool,
     /// Print where this proxy sends its clients (etcd, quorate or none), and exit

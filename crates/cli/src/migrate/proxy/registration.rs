@@ -150,6 +150,10 @@ async fn enroll(
             )),
             outcome => outcome.map_err(Error::Refused)?,
         };
+        if !options.assume_no_forced_rollback {
+            let reports = control::exchange_all(&state.peers(), &state.key, None).await;
+            requests::check_source_is_known(&pairing, &reports).map_err(Error::Refused)?;
+        }
         match quorate.store(pairing.epoch, next.clone()).await {
             Ok(()) => return state_of(&next, identity),
             Err(Error::Stale) => pairing = quorate.pairing().await?,
@@ -198,7 +202,7 @@ fn is_transient(error: &anyhow::Error) -> bool {
                 Error::Unreachable { .. }
                     | Error::Request { .. }
                     | Error::Failed(_)
-                    | Error::Refused(Refusal::Busy | Refusal::NotStarted)
+                    | Error::Refused(Refusal::Busy | Refusal::NotStarted | Refusal::NoProxyConfirms)
             )
         )
 }

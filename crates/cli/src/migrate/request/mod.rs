@@ -5,9 +5,9 @@ mod tests;
 
 use super::{Failure, operation_name};
 use anyhow::bail;
-use quorate_ctl::output;
 use quorate_migration::replicator::Abort;
 use quorate_migration::{Pairing, Phase, Side};
+use quorate_operations::terminal::output;
 use quorate_replicator::preflight::cluster_name;
 use quorate_replicator::{Error, Pair};
 use std::time::Duration;

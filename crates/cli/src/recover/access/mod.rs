@@ -17,8 +17,8 @@ use quorate::archive::ArchiveConfig;
 use quorate::recovery::{
     Activity, Condition, Intent, Loss, Plan, Slot, Source, SourceId, Survey, Unreachable,
 };
-use quorate_ctl::cluster_file::ClusterFile;
 use quorate_kv::{AccessList, AuthStore, UserName};
+use quorate_operations::cluster_file::ClusterFile;
 use quorate_operations::recover::{self, Sources};
 use quorate_server::AccessRule;
 use quorate_tls::CertificateRecord;
@@ -58,8 +58,7 @@ impl Access {
         options: &Options,
     ) -> Option<Self> {
         let chosen = chosen_source(plan, survey)?;
-        let keeps_current =
-            !options.restore_credentials && plan.rebuild().is_some() && !has_old_builder(&chosen, survey);
+        let keeps_current = !options.restore_credentials && plan.rebuild().is_some();
         let file = member
             .config
             .cluster_secret()
@@ -254,7 +253,7 @@ impl Access {
 fn differences(list: &AccessList, other: &Version) -> Vec<String> {
     let source = recover::label(&other.source.id);
     let mut notes = Vec::from_iter(changed_access(list, &other.list, &other.source));
-    // Release 0.2.2 deletes a revoked certificate's record, which then looks as if only the other history had issued it.
+    // In data of release 0.2.2, a revoked certificate has no record, as if only the other history had issued it.
     let holders = users_with_added_certificates(list, &other.list);
     if !holders.is_empty() {
         notes.push(format!(
@@ -325,18 +324,7 @@ fn is_witness(id: &SourceId, survey: &Survey) -> bool {
     survey
         .peers
         .get(name)
-        .is_some_and(|peer| peer.kind == quorate::MemberKind::Witness)
-}
-
-/// True if a member of release 0.2.2 builds the new cluster, which always has the users of that member's data.
-fn has_old_builder(chosen: &Source, survey: &Survey) -> bool {
-    let SourceId::Member(name, _) = &chosen.id else {
-        return false;
-    };
-    survey
-        .reports
-        .get(name)
-        .is_some_and(|report| report.version == "0.2.2")
+        .is_some_and(|peer| peer.kind == quorate::members::MemberKind::Witness)
 }
 
 /// True for a superseded lineage, and for data that a member has set aside and has since replaced.

@@ -1,8 +1,8 @@
 //! Decides which listed members belong to this machine.
 
 use super::listeners::Listeners;
-use quorate_ctl::cluster_file::{ClusterFile, ListedMember};
 use quorate_operations::cluster_file::member_file::unknown_name;
+use quorate_operations::cluster_file::{ClusterFile, ListedMember};
 use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs, UdpSocket};
 use std::thread;
 
@@ -156,7 +156,8 @@ mod tests {
 
     fn hosts(first_host: &str, locations: [Location; 3]) -> Hosts {
         let wanted =
-            quorate_ctl::cluster_file::parse_members(&format!("a={first_host},b=two,c=three")).unwrap();
+            quorate_operations::cluster_file::parse_members(&format!("a={first_host},b=two,c=three"))
+                .unwrap();
         Hosts(
             wanted
                 .members()

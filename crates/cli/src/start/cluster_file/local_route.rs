@@ -2,9 +2,8 @@
 
 use super::addresses::is_local;
 use super::https;
-use quorate_ctl::cluster_file::{ClusterFile, ListedMember};
 use quorate_ctl::credentials::Credentials;
-use quorate_operations::cluster_file::marker;
+use quorate_operations::cluster_file::{ClusterFile, ListedMember, marker};
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::Path;

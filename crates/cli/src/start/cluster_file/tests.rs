@@ -1,9 +1,8 @@
 use super::*;
 use crate::args::start_options;
 use crate::start::join;
-use quorate_ctl::cluster_file::parse_members;
-use quorate_operations::cluster_file::marker;
 use quorate_operations::cluster_file::member_file::Phase;
+use quorate_operations::cluster_file::{marker, parse_members};
 use quorate_server::{AutoCompaction, ClusterState};
 use quorate_tls::ClusterSecret;
 use std::fs;
@@ -34,7 +33,7 @@ impl Machine {
     }
 
     fn save(&self) {
-        quorate_tls::replace_private_file(&self.path, &self.file.to_text()).unwrap();
+        quorate_tls::replace_private_file(&self.path, self.file.to_text()).unwrap();
     }
 
     fn edit(&self, from: &str, to: &str) {

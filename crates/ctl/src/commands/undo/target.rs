@@ -2,8 +2,8 @@
 
 use crate::connection::{Client, Idempotency, maintenance};
 use crate::failure::Failure;
-use crate::moment::Moment;
 use quorate_etcd_api::etcdserverpb::StatusRequest;
+use quorate_operations::terminal::moment::Moment;
 use std::time::Duration;
 use tonic::{Request, Response};
 

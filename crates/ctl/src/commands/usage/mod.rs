@@ -7,8 +7,8 @@ pub(super) use du::Du;
 pub(super) use top::Top;
 
 use crate::failure::{Failure, code};
-use crate::output;
 use crate::print::{Format, Printer};
+use quorate_operations::terminal::output;
 use serde_json::Value;
 
 /// Refuses the formats that a report does not have, before anything is sent.
@@ -71,12 +71,16 @@ fn text(value: &Value) -> String {
 }
 
 /// A size in decimal units, as the dashboard shows sizes.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "the cast saturates"
+)]
 fn size(bytes: f64) -> String {
-    let units = [(1e9, "GB"), (1e6, "MB"), (1e3, "kB")];
-    match units.into_iter().find(|(unit, _)| bytes >= *unit) {
-        Some((unit, name)) => format!("{:.1} {name}", bytes / unit),
-        None => format!("{bytes:.0} B"),
-    }
+    bytesize::ByteSize(bytes.round() as u64)
+        .display()
+        .si()
+        .to_string()
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ pub(crate) struct Summary {
     pub(super) form: u64,
     /// The unknown fields that a reader of the value may ignore.
     pub(crate) blank: Blank,
-    /// True if a text such as "-0.00" was hashed without its sign. Release 0.2.0 hashes it with the sign.
+    /// True if a text such as "-0.00" was hashed without its sign. It is part of the layout that members compare.
     pub(crate) has_negative_zero: bool,
     /// A hash of the set of the names of all fields. It is zero, and `fields` is empty, after [`Self::whole`].
     pub(crate) names: u64,

@@ -194,19 +194,6 @@ impl<M: Repeatable> Machine for Sessions<M> {
         self.machine.attach(segments);
     }
 
-    fn export(
-        segments: Segments,
-        chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
-        out: &mut dyn FnMut(Bytes) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let mut chunks = Chunks::new(chunks);
-        let mut table = TableView::new(&stored::decode(&mut chunks).map_err(io::Error::other)?);
-        while let Some(chunk) = table.chunk(EXPORTED_CHUNK_BYTES) {
-            out(chunk)?;
-        }
-        M::export(segments, &mut chunks, out)
-    }
-
     fn embedded_store(&mut self) -> Option<&mut dyn Store> {
         self.machine.embedded_store()
     }
@@ -292,4 +279,3 @@ pub struct View<M: Machine> {
 /// The interval at which the leader advances the sessions' time. Less than [`table::MAX_STEP`], so that no time is
 /// lost.
 const ADVANCE_EVERY: Duration = Duration::from_millis(500);
-const EXPORTED_CHUNK_BYTES: usize = 256 << 10;

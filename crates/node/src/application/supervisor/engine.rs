@@ -148,7 +148,6 @@ impl<A: Application> Supervisor<A> {
             version: A::VERSION,
             commands: commands.hash(),
             state: state.hash(),
-            can_rewind: true,
             can_cancel: true,
         };
         let effects = Effects {

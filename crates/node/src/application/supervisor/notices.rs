@@ -51,8 +51,6 @@ pub(super) struct Upgrade {
     pub(super) others: Vec<NodeId>,
     /// The members that have not told their program lately.
     pub(super) unheard: Vec<NodeId>,
-    /// The members in `unheard`, and those whose release would stop at an entry that rewinds the time.
-    pub(super) without_rewind: Vec<NodeId>,
     /// See [`Notices::migration_failure`]. This member starts no trial while it is set.
     pub(super) failure: Option<String>,
     hold: Hold,
@@ -179,9 +177,9 @@ impl Notices {
             may_pass_soon: false,
         };
 
-        if !upgrade.without_rewind.is_empty() {
-            let old = list(upgrade.without_rewind.iter().copied());
-            let reason = format!("{old} must be reachable and run a Quorate release newer than 0.2.0");
+        if !upgrade.unheard.is_empty() {
+            let unheard = list(upgrade.unheard.iter().copied());
+            let reason = format!("{unheard} must be reachable");
             return Err(refusal(reason));
         }
         if !upgrade.is_recorded {

@@ -1,7 +1,7 @@
 //! One member's hashes at a check, and what those of two members say about each other.
 //!
 //! - States of the same layout are compared as a whole, and also field by field, which names the difference.
-//! - Otherwise only the fields that both have are compared. Release 0.2.0 hashes no fields.
+//! - Otherwise only the fields that both have are compared.
 //! - Two members that both await a migration are not compared: each has filled its new fields from another entry on.
 
 use std::io;
@@ -115,9 +115,7 @@ impl StateDigest {
         if self.equals(other) || self.is_whole_like(other) || both_await_migration {
             return None;
         }
-        if other.fields.is_empty() {
-            Some("because that member has different fields and runs Quorate 0.2.0".to_owned())
-        } else if self.row_format != other.row_format {
+        if self.row_format != other.row_format {
             Some("because that member uses a different implementation of the embedded store".to_owned())
         } else {
             fields::unmatched(&self.fields, &other.fields).map(|name| {

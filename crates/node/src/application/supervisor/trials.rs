@@ -235,8 +235,7 @@ impl Trials {
         };
         let detail = format!(
             "will retry the migration to state machine version {} because its trial run timed out (members \
-             that finished: {finished}). Check that the other members are healthy and use a Quorate release \
-             newer than 0.2.1",
+             that finished: {finished}). Check that the other members are healthy",
             round.upgrade.version
         );
         self.notices.set_trouble(Trouble::SlowTrial, Some(detail));

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use quorate_raft::{Configuration, NodeId};
 
-use crate::codec::DecodeError;
 use crate::codec::members::WireConfiguration;
 use crate::codec::origin::{Origin, WireOrigin};
 use crate::codec::start::{StartRecord, WireStart};
+use crate::codec::{DecodeError, Release};
 
 /// The random name of a data directory, drawn when the directory is first used. It reveals that a node has lost
 /// its directory and has a new one.
@@ -34,10 +34,8 @@ pub enum StreamKind {
 /// The first frame of a connection: the dialer, the node that it wants to reach, and the purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The newest version of the protocol that the dialer speaks.
-    pub version: u32,
-    /// The oldest version that the dialer speaks.
-    pub oldest_version: u32,
+    /// The dialer's release. `None` if it is 0.2.3 or older.
+    pub release: Option<Release>,
     /// The dialer's cluster.
     pub cluster: ClusterId,
     /// The dialer's id.
@@ -48,7 +46,7 @@ pub struct Hello {
     pub incarnation: Incarnation,
     /// The purpose of the connection.
     pub stream: StreamKind,
-    /// The present start of the dialer. `None` from releases that do not report it.
+    /// The present start of the dialer.
     pub start: Option<StartRecord>,
     /// The data with which the dialer's cluster started.
     pub origin: Origin,
@@ -57,11 +55,11 @@ pub struct Hello {
 /// The answer to a [`Hello`] that is accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Welcome {
-    /// The version that the connection uses.
-    pub version: u32,
+    /// The release of the answering node. `None` if it is 0.2.3 or older.
+    pub release: Option<Release>,
     /// The incarnation of the answering node's data directory.
     pub incarnation: Incarnation,
-    /// The present start of the answering node. `None` from releases that do not report it.
+    /// The present start of the answering node.
     pub start: Option<StartRecord>,
     /// The data with which the answering node's cluster started.
     pub origin: Origin,
@@ -100,12 +98,6 @@ impl Refusal {
 /// A question to a member: which node belongs to this address?
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Inquiry {
-    /// The newest version of the protocol that the dialer speaks.
-    #[prost(uint32, tag = "1")]
-    pub version: u32,
-    /// The oldest version that the dialer speaks.
-    #[prost(uint32, tag = "2")]
-    pub oldest_version: u32,
     /// The address at which peers will reach the dialer, as `host:port`.
     #[prost(string, tag = "3")]
     pub address: String,
@@ -129,10 +121,10 @@ pub struct Introduction {
     /// True if that member has been in contact with the answering node. If its directory is empty now, it has lost
     /// its data. Without such a member, true if a recovered cluster may have removed one at that address.
     pub was_here: bool,
-    /// The answering node, and the name of its present start. `None` from releases that do not report them. A node that
-    /// calls a dialer back compares them with the `Hello`, to detect a process on a copy of a member's data.
+    /// The answering node, and the name of its present start. A node that calls a dialer back compares them with the
+    /// `Hello`, to detect a process on a copy of a member's data.
     pub start: Option<(NodeId, u64)>,
-    /// The encoded `Provenance` of the answering node's data. Releases up to 0.2.1 do not report it.
+    /// The encoded `Provenance` of the answering node's data.
     pub provenance: Option<Vec<u8>>,
 }
 
@@ -156,6 +148,8 @@ pub(super) struct WireHello {
     start: Option<WireStart>,
     #[prost(message, optional, tag = "9")]
     origin: Option<WireOrigin>,
+    #[prost(message, optional, tag = "10")]
+    release: Option<Release>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -168,6 +162,8 @@ pub(super) struct WireWelcome {
     start: Option<WireStart>,
     #[prost(message, optional, tag = "4")]
     origin: Option<WireOrigin>,
+    #[prost(message, optional, tag = "5")]
+    release: Option<Release>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -178,7 +174,6 @@ pub(super) struct WireIntroduction {
     node: Option<u64>,
     #[prost(message, optional, tag = "3")]
     members: Option<WireConfiguration>,
-    /// Absent in messages from the first release.
     #[prost(bool, tag = "4")]
     was_here: bool,
     #[prost(fixed64, optional, tag = "5")]
@@ -221,8 +216,9 @@ impl TryFrom<WireIntroduction> for Introduction {
 impl From<&Hello> for WireHello {
     fn from(hello: &Hello) -> Self {
         Self {
-            version: hello.version,
-            oldest_version: hello.oldest_version,
+            version: VERSION,
+            oldest_version: FIRST_VERSION,
+            release: hello.release,
             cluster: hello.cluster.0,
             from: hello.from.0,
             to: hello.to.0,
@@ -243,8 +239,7 @@ impl TryFrom<WireHello> for Hello {
 
     fn try_from(wire: WireHello) -> Result<Self, DecodeError> {
         Ok(Self {
-            version: wire.version,
-            oldest_version: wire.oldest_version,
+            release: wire.release,
             cluster: ClusterId(wire.cluster),
             from: NodeId(wire.from),
             to: NodeId(wire.to),
@@ -264,7 +259,8 @@ impl TryFrom<WireHello> for Hello {
 impl From<&Welcome> for WireWelcome {
     fn from(welcome: &Welcome) -> Self {
         Self {
-            version: welcome.version,
+            version: VERSION,
+            release: welcome.release,
             incarnation: Bytes::copy_from_slice(&welcome.incarnation.0.to_be_bytes()),
             start: welcome.start.as_ref().map(WireStart::from),
             origin: welcome.origin.to_wire(),
@@ -277,7 +273,7 @@ impl TryFrom<WireWelcome> for Welcome {
 
     fn try_from(wire: WireWelcome) -> Result<Self, DecodeError> {
         Ok(Self {
-            version: wire.version,
+            release: wire.release,
             incarnation: incarnation(&wire.incarnation)?,
             start: wire.start.map(StartRecord::from),
             origin: Origin::from_wire(wire.origin),
@@ -292,6 +288,10 @@ fn incarnation(bytes: &[u8]) -> Result<Incarnation, DecodeError> {
     Ok(Incarnation(u128::from_be_bytes(bytes)))
 }
 
+/// Peers that state no release negotiate a protocol version instead. Release 0.2.3 needs this one.
+const VERSION: u32 = 5;
+/// Offering every version makes even the oldest peer answer, so that the dialer can report why it refuses that peer.
+const FIRST_VERSION: u32 = 1;
 const STREAM_MESSAGES: u32 = 1;
 const STREAM_BULK: u32 = 2;
 const STREAM_SIGNALS: u32 = 3;

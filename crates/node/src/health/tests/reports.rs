@@ -32,7 +32,6 @@ fn example() -> Report {
             version: 2,
             commands: 77,
             state: 78,
-            can_rewind: false,
             can_cancel: false,
         }),
         ..Report::default()

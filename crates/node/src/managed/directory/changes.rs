@@ -79,7 +79,7 @@ impl Directory {
     }
 
     /// Sets the current data aside and replaces it with the data at `path`, which must be complete and durable.
-    pub(crate) fn install(&self, path: &str) -> Result<(), StorageError> {
+    pub fn install(&self, path: &str) -> Result<(), StorageError> {
         self.move_out(|| {
             // This rename is the commit point of the recovery or restore.
             self.rename(path, RECOVERED)?;
@@ -132,7 +132,7 @@ impl Directory {
     }
 
     /// Makes [`Self::SCRATCH`] an empty directory.
-    pub(crate) fn clear_scratch(&self) -> Result<(), StorageError> {
+    pub fn clear_scratch(&self) -> Result<(), StorageError> {
         self.change_and_complete(|| {
             self.delete_atomically(Self::SCRATCH)?;
             self.create_durably(Self::SCRATCH)

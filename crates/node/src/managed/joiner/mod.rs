@@ -199,7 +199,7 @@ impl Joiner {
     fn find_assignment(&self, answers: &Answers) -> Option<JoinDecision> {
         // These are the peers that run a node, in any cluster.
         for peer in answers.members() {
-            // Another cluster's leader can also add the candidate ID, if its members file has a `recover` line.
+            // Another cluster's leader may have added the candidate ID before the operator chose the destination.
             if self.destination.is_some_and(|cluster| cluster != peer.cluster) {
                 continue;
             }
@@ -227,7 +227,7 @@ impl Joiner {
     /// Checks all preconditions of a bootstrap. Their order determines which `Wait` the caller acts on.
     fn check_may_bootstrap(&self, wanted: &Wanted, answers: &Answers, survey: &Survey) -> Result<(), Wait> {
         self.check_own_entry(wanted, answers)?;
-        self.check_no_leader(wanted, answers)?;
+        self.check_no_leader(answers)?;
         survey.check_all_are_empty()?;
         self.check_no_unlisted_cluster(wanted)?;
         survey.check_same_file(wanted)?;
@@ -252,11 +252,10 @@ impl Joiner {
     }
 
     /// A leader proves that a cluster exists. It will add this joiner, unless the old data is from another cluster.
-    /// `admits` is false in that case, except if the members file declares that other cluster to be replaced by a
-    /// recovery. `check_all_are_empty` also blocks on a running listed member, but the caller needs `ForLeader` to keep
-    /// this candidate ID instead of retrying its old data.
-    fn check_no_leader(&self, wanted: &Wanted, answers: &Answers) -> Result<(), Wait> {
-        let is_admitting = |peer: &Membership| wanted.admits(self.prior_data, peer.cluster);
+    /// `check_all_are_empty` also blocks on a running listed member, but the caller needs `ForLeader` to keep this
+    /// candidate ID instead of retrying its old data.
+    fn check_no_leader(&self, answers: &Answers) -> Result<(), Wait> {
+        let is_admitting = |peer: &Membership| self.prior_data.may_join(peer.cluster);
         // During split brain, the other side's leader must not hide the one that will add this joiner.
         let serving = answers.members().filter(|peer| peer.has_leader);
         match serving.max_by_key(|peer| is_admitting(peer)) {

@@ -1,8 +1,5 @@
 //! Reports why a managed process is not running a node, and what the operator can do about it.
 //!
-//! The *survivor* is the member that a `recover` line in the members file ([`Wanted`]) selects to bootstrap a new
-//! cluster after quorum loss. Members of the old cluster wait while that may have happened, to avoid split brain.
-//!
 //! # Invariants
 //!
 //! - Nothing here changes any state. Callers that act on the reason use [`Blocker`], never the message text.
@@ -11,7 +8,7 @@
 use super::{Lifecycle, State};
 use crate::codec::frame::ClusterId;
 use crate::health::RUN_RECOVERY;
-use crate::managed::{PriorData, Recovery, Wait, Wanted};
+use crate::managed::{PriorData, Wait};
 use crate::startup::Conflict;
 use crate::storage::StorageError;
 
@@ -20,10 +17,8 @@ use crate::storage::StorageError;
 pub enum Blocker<'a> {
     /// The data is corrupt, and the disk has no space to move it to the `set-aside` subdirectory.
     DiskSpace(&'a StorageError),
-    /// The survivor at this address has bootstrapped a new cluster to replace this one.
+    /// The peer at this address belongs to a cluster that has replaced this one.
     Recovered(ClusterId, &'a str),
-    /// The members file has this recovery line, and its survivor may have bootstrapped a new cluster.
-    RecoveryLine(&'a Recovery),
     /// The data is intact, but another cluster competes with it.
     Contested(&'a Conflict),
     /// An operator's restore into the data directory is running or was interrupted, so the files are incomplete.
@@ -41,7 +36,7 @@ impl Lifecycle {
 
     /// Returns the reason why no node can start, or `None` if no reason is known.
     #[must_use]
-    pub fn blocker<'a>(&'a self, wanted: &'a Wanted) -> Option<Blocker<'a>> {
+    pub fn blocker(&self) -> Option<Blocker<'_>> {
         // A process in any of the next three states is not joining, and would otherwise report no reason.
         if let State::AwaitingSpace { error, .. } = &self.state {
             return Some(Blocker::DiskSpace(error));
@@ -51,19 +46,10 @@ impl Lifecycle {
             return contested.startup.conflict().map(Blocker::Contested);
         }
 
-        // The process has usable data of `cluster`, but a survivor may have replaced that cluster.
-        if let State::AwaitingSurvivor(plan) = &self.state {
-            let cluster = plan.cluster;
-            // A survivor that refused this member's connection proves that the new cluster exists. That takes
-            // precedence, because the advice for a line alone is to start the survivor or delete the line, and neither
-            // would help.
-            if let Some(address) = self.recovery.survivor_of(cluster) {
-                return Some(Blocker::Recovered(cluster, address));
-            }
-            // If the operator has just deleted the line, there is nothing to report: the wait is about to end.
-            if let Some(line) = wanted.recovery() {
-                return Some(Blocker::RecoveryLine(line));
-            }
+        if let State::Refused(plan) = &self.state
+            && let Some(address) = self.refused_by(plan.cluster)
+        {
+            return Some(Blocker::Recovered(plan.cluster, address));
         }
 
         // Joining is suspended during a restore, so the last reason for not joining would be stale.
@@ -77,21 +63,15 @@ impl Lifecycle {
 
     /// Formats [`Self::blocker`] as a message for the operator.
     #[must_use]
-    pub fn waiting(&self, wanted: &Wanted) -> Option<String> {
+    pub fn waiting(&self) -> Option<String> {
         let name = &self.name;
-        Some(match self.blocker(wanted)? {
+        Some(match self.blocker()? {
             Blocker::DiskSpace(error) => format!("member {name:?} is waiting for disk space: {error}"),
             Blocker::Recovered(cluster, address) => format!(
                 "member {name:?} is waiting because cluster {cluster} was recovered as a new cluster from \
                  the surviving member at {address}. Each cluster may have acknowledged writes that the \
                  other lacks, so do not delete any data directory. To choose which cluster to keep, \
                  {RUN_RECOVERY}"
-            ),
-            Blocker::RecoveryLine(line) => format!(
-                "member {name:?} is waiting for member {0:?}, which may have bootstrapped a new cluster \
-                 because the members file contains `{line}`. Start {0:?}. Delete the line from the members \
-                 file only if {0:?} has not bootstrapped a new cluster or has lost its data",
-                line.survivor
             ),
             Blocker::Contested(conflict) => {
                 format!("member {name:?} is not serving: {}", conflict.with_advice())

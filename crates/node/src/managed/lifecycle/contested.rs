@@ -7,11 +7,9 @@
 
 use std::time::Duration;
 
-use super::newer_data::BACKUP_RECHECK_INTERVAL;
-use super::{Inputs, Lifecycle, Next, State, UnusableData};
+use super::{Inputs, Lifecycle, Next, State};
 use crate::codec::frame::ClusterId;
-use crate::managed::recovery::has_survivor_bootstrapped;
-use crate::managed::{Answers, Wanted};
+use crate::managed::Answers;
 use crate::startup::{
     BackupQuestion, Conflict, Decision, IdOrigin, Ids, PeerAnswer, Round, StartPlan, Startup, is_undecided,
 };
@@ -27,11 +25,7 @@ pub(super) struct Contested {
 
 impl Lifecycle {
     /// Decides about the usable data of `cluster`. Returns `None` if rounds must follow.
-    pub(super) fn begin_startup(
-        &mut self,
-        cluster: ClusterId,
-        wanted: &Wanted,
-    ) -> Result<Option<Next>, StorageError> {
+    pub(super) fn begin_startup(&mut self, cluster: ClusterId) -> Result<Option<Next>, StorageError> {
         let Some(mut startup) = Startup::inspect(Ids::Stored, Some(self.directory.disk()))? else {
             return Ok(Some(Next::Diagnose));
         };
@@ -41,7 +35,7 @@ impl Lifecycle {
             startup.on_backup(question.ask(read_backup));
         }
         if let Ok(Some(Decision::Start(plan))) = startup.decide(&Round::default()) {
-            return Ok(self.open_unless_recovered(plan, wanted));
+            return Ok(self.open_unless_recovered(plan));
         }
         self.state = State::Contested(Box::new(Contested {
             cluster,
@@ -51,18 +45,18 @@ impl Lifecycle {
         Ok(None)
     }
 
-    /// Returns `None` and begins to wait if a `recover` line may have created a new cluster. The node could otherwise
-    /// give the old cluster a quorum next to it.
-    fn open_unless_recovered(&mut self, plan: StartPlan, wanted: &Wanted) -> Option<Next> {
-        if self.may_have_been_recovered(plan.cluster, wanted) {
-            self.state = State::AwaitingSurvivor(Box::new(plan));
+    /// Returns `None` and begins to wait if a peer has replaced the cluster in a recovery. The node could otherwise
+    /// give the old cluster a quorum next to the new one.
+    fn open_unless_recovered(&mut self, plan: StartPlan) -> Option<Next> {
+        if self.refused_by(plan.cluster).is_some() {
+            self.state = State::Refused(Box::new(plan));
             return None;
         }
         Some(Next::Open(plan))
     }
 
     /// True if the directory still belongs to the member in `plan`. The caller checks this just before it executes
-    /// [`Next::Open`], because reading the backup or waiting for a survivor takes time. In an empty directory, the node
+    /// [`Next::Open`], because reading the backup or waiting for peers takes time. In an empty directory, the node
     /// would start under an ID whose votes it has forgotten.
     #[must_use]
     pub fn has_data_for(&self, plan: &StartPlan) -> bool {
@@ -104,12 +98,7 @@ impl Lifecycle {
         };
         if let Ok(Some(Decision::Start(plan))) = contested.startup.decide(&round) {
             self.directory.mark_decided(cluster)?;
-            return Ok(self.open_unless_recovered(plan, wanted));
-        }
-        // A `recover` line authorizes joining the cluster that it has created.
-        if has_survivor_bootstrapped(cluster, wanted, answers) {
-            self.unusable = Some(UnusableData::Outdated);
-            return Ok(Some(Next::Retry));
+            return Ok(self.open_unless_recovered(plan));
         }
 
         // An operator may have deleted the newer lineage. A failed read does not show that. An automatic restore is
@@ -129,3 +118,6 @@ impl Lifecycle {
         Ok(None)
     }
 }
+
+/// How often a backup that blocks this member is read again. This is longer than a read may take.
+const BACKUP_RECHECK_INTERVAL: Duration = Duration::from_secs(20);

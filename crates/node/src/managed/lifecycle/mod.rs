@@ -7,28 +7,26 @@
 //! ```text
 //! start ─┬─ Open ───────────────────────────────> on_started, reconcile … ─> on_stopped ─> start
 //!        ├─ Diagnose ─> (on_damage) ─> start           ^
-//!        ├─ Recover ─> end_recovery ─> start           │
 //!        └─ decide … ─┬─ Open, Bootstrap, Join ────────┘
-//!                     ├─ Restore ─> end_recovery ─> start
+//!                     ├─ Restore ─> end_restore ─> start
 //!                     └─ Retry ─> start
 //! ```
 //!
 //! `decide` (in [`waiting`]) and `reconcile` (in [`running`]) each end a *round* of status requests to the addresses in
-//! the members file ([`Wanted`]). After quorum loss, a `recover` line in that file selects the *survivor*, whose data
-//! bootstraps a new cluster. To *set data aside* is to move it to the `set-aside` subdirectory.
+//! the members file ([`Wanted`]). To *set data aside* is to move it to the `set-aside` subdirectory.
 //!
 //! # Invariants
 //!
 //! - A decision to move or delete data applies only to the directory that it was made for. Mounting another volume
 //!   cancels it.
 //! - Marking data as unusable changes nothing on disk. After a crash, the process detects the reason again.
-//! - A recovery or restore builds its result in a scratch directory, and checks its preconditions again before it
+//! - A restore builds its result in a scratch directory, and checks its preconditions again before it
 //!   installs the result.
 
 mod blocker;
 mod contested;
 mod late_mount;
-mod newer_data;
+mod refusal;
 mod rejoin;
 mod running;
 mod waiting;
@@ -42,13 +40,12 @@ use quorate_raft::{Index, NodeId};
 pub use self::blocker::Blocker;
 use self::contested::Contested;
 use self::late_mount::Hidden;
-use self::newer_data::CheckedLine;
+use self::refusal::Refusal;
 use self::rejoin::Destination;
 use self::running::Running;
 pub use self::running::{Actions, Stop};
 use self::waiting::Joining;
-use super::recovery::RecoveryWatch;
-use super::{Answers, Assignment, Backup, Directory, PriorData, Recovery, Wanted};
+use super::{Answers, Assignment, Backup, Directory, PriorData, Wanted};
 use crate::codec::frame::ClusterId;
 use crate::source::Data;
 use crate::startup::{BackupReader, StartPlan};
@@ -63,7 +60,8 @@ pub struct Lifecycle {
     unusable: Option<UnusableData>,
     /// Set if a disaster recovery has chosen the cluster that this process joins.
     destination: Option<Destination>,
-    recovery: RecoveryWatch,
+    /// Set when a refusal stops the node, and cleared whenever a node starts.
+    refusal: Option<Refusal>,
     /// The directory of the last node, if a volume was mounted over it and its data has not been examined yet.
     hidden: Option<Hidden>,
     /// True if this process has seen `directory` without any data.
@@ -72,8 +70,6 @@ pub struct Lifecycle {
     local_data: Option<Data>,
     /// `None` without a continuous backup.
     backup_reader: Option<BackupReader>,
-    /// The last `recover` line that was compared with the backup.
-    checked_line: Option<CheckedLine>,
     state: State,
 }
 
@@ -85,15 +81,13 @@ enum UnusableData {
     Outdated,
     /// The log is empty, and no leader will ever replicate to it.
     Abandoned,
-    /// This `recover` line selects the data as the source of a new cluster.
-    Survivor(Recovery),
 }
 
 enum State {
     /// No node is running, and no round is needed.
     Stopped,
-    /// The data may start with this plan, but the process must first find out whether a survivor has replaced it.
-    AwaitingSurvivor(Box<StartPlan>),
+    /// The data may start with this plan, but a peer of a cluster that has replaced it has refused this member.
+    Refused(Box<StartPlan>),
     /// The process has usable data, but another cluster may compete with it.
     Contested(Box<Contested>),
     /// The data is corrupt, and the disk has no space to set it aside. The process waits for free space, or for a peer
@@ -108,16 +102,9 @@ enum State {
     Joining(Box<Joining>),
     /// The caller is starting a node with the new ID in an empty directory.
     Assigned(Assigned),
-    /// The caller is building the data of a new cluster.
-    Recovering(RecoverySource),
+    /// The caller is building the data of a new cluster from the backup.
+    Restoring,
     Running(Box<Running>),
-}
-
-/// The origin of a new cluster's data.
-enum RecoverySource {
-    Backup,
-    /// This member's own data, as authorized by this line.
-    Survivor(Recovery),
 }
 
 /// What a process learned when it joined. The initial members of a cluster use the default.
@@ -155,8 +142,6 @@ pub enum Next {
     Bootstrap(Assignment),
     /// Start a new member of an existing cluster in the empty directory.
     Join(Assignment),
-    /// Build a single-member cluster in [`Directory::NEW_DATA`] from the local data, which belongs to this cluster.
-    Recover(Option<ClusterId>),
     /// Build a single-member cluster in [`Directory::NEW_DATA`] from the continuous backup.
     Restore,
     /// Call [`Lifecycle::start`] again.
@@ -172,14 +157,18 @@ impl Lifecycle {
             directory: Arc::new(directory),
             unusable: None,
             destination: None,
-            recovery: RecoveryWatch::default(),
+            refusal: None,
             hidden: None,
             was_found_empty: false,
             local_data: None,
             backup_reader: None,
-            checked_line: None,
             state: State::Stopped,
         }
+    }
+
+    /// Makes the process compare its data with the continuous backup.
+    pub fn set_backup_reader(&mut self, reader: BackupReader) {
+        self.backup_reader = Some(reader);
     }
 
     /// Switches to the directory that the data path refers to after a mount or unmount. No node may be running. The
@@ -213,13 +202,12 @@ impl Lifecycle {
     ///
     /// # Errors
     /// Fails if the disk fails or is too full, or if another process has locked the directory.
-    pub fn start(&mut self, wanted: &Wanted) -> Result<Option<Next>, StorageError> {
+    pub fn start(&mut self) -> Result<Option<Next>, StorageError> {
         self.state = State::Stopped;
         // A partially moved directory would look corrupt or empty.
         self.directory.finish_interrupted_moves()?;
         self.rescue_hidden_data()?;
         self.local_data = None;
-        self.checked_line = None;
         if self.has_retired_data() {
             self.unusable = Some(UnusableData::Outdated);
         }
@@ -243,14 +231,6 @@ impl Lifecycle {
             // If these files were set aside instead, they would count as data and prevent a new bootstrap. After a
             // crash, the next start either completes the deletion or finds the empty log again.
             Some(UnusableData::Abandoned) => self.directory.abandon()?,
-            // A recovery can lose acknowledged writes, so the file must still have exactly this line. The running node
-            // has checked that the line matches its log, and that no peer reports a leader.
-            Some(UnusableData::Survivor(line)) if wanted.recovery() == Some(&line) => {
-                self.begin_recovery(RecoverySource::Survivor(line))?;
-                return Ok(Some(Next::Recover(cluster)));
-            }
-            // The operator withdrew the line while the node was stopping, so the data is usable again.
-            Some(UnusableData::Survivor(_)) => {}
             // The data may be the last copy. It stays in place until the cluster has committed a new ID.
             Some(reason @ (UnusableData::Corrupt | UnusableData::Outdated)) => self.unusable = Some(reason),
             None => {}
@@ -265,23 +245,19 @@ impl Lifecycle {
             return Ok(None);
         }
         match cluster {
-            Some(cluster) => self.begin_startup(cluster, wanted),
+            Some(cluster) => self.begin_startup(cluster),
             None => Ok(Some(Next::Diagnose)),
         }
     }
 
-    /// Returns the ID and the first revision of the restored cluster, if [`Self::end_recovery`] would install it. The
+    /// Returns the ID and the first revision of the restored cluster, if [`Self::end_restore`] would install it. The
     /// caller records them in the backup first, so that members that restart on late volumes learn of that cluster.
     ///
     /// # Errors
     /// Fails if the disk fails.
-    pub fn restored_cluster(
-        &self,
-        wanted: &Wanted,
-        answers: &Answers,
-    ) -> Result<Option<(ClusterId, u64)>, StorageError> {
-        let is_restoring = matches!(self.state, State::Recovering(RecoverySource::Backup));
-        if !is_restoring || !self.may_install(&RecoverySource::Backup, wanted, answers) {
+    pub fn restored_cluster(&self, answers: &Answers) -> Result<Option<(ClusterId, u64)>, StorageError> {
+        let is_restoring = matches!(self.state, State::Restoring);
+        if !is_restoring || !self.may_install(answers) {
             return Ok(None);
         }
         let data = self.directory.subdirectory(Path::new(Directory::NEW_DATA));
@@ -289,27 +265,22 @@ impl Lifecycle {
         Ok(identity::owner(data.as_ref()).map(|owner| (owner.cluster, revision)))
     }
 
-    /// Ends a recovery or restore. If the caller has built the new data (`is_made`), and fresh answers from the
+    /// Ends a restore. If the caller has built the new data (`is_made`), and fresh answers from the
     /// [other members](Wanted::others) still allow it, installs that data. Returns whether it was installed.
     ///
-    /// A crash before the installation leaves the old data in use. Once the installation has begun, the next start
-    /// completes it. The old data is set aside, not deleted.
+    /// A crash before the installation leaves the directory empty. Once the installation has begun, the next start
+    /// completes it.
     ///
     /// # Errors
     /// See [`Self::start`].
-    pub fn end_recovery(
-        &mut self,
-        is_made: bool,
-        wanted: &Wanted,
-        answers: &Answers,
-    ) -> Result<bool, StorageError> {
+    pub fn end_restore(&mut self, is_made: bool, answers: &Answers) -> Result<bool, StorageError> {
         // Mounting a volume resets the state. That volume's data must not be replaced with the result.
-        let State::Recovering(source) = std::mem::replace(&mut self.state, State::Stopped) else {
+        let State::Restoring = std::mem::replace(&mut self.state, State::Stopped) else {
             return Ok(false);
         };
 
         // A failed build leaves incomplete files. Discarding a result loses nothing, because its source is kept.
-        let is_allowed = self.may_install(&source, wanted, answers);
+        let is_allowed = self.may_install(answers);
         if is_made && is_allowed {
             self.directory.install(Directory::NEW_DATA)?;
             Ok(true)
@@ -348,45 +319,23 @@ impl Lifecycle {
         self.unusable.is_none() && self.directory.has_data() && !self.directory.is_being_restored()
     }
 
-    /// True if a `recover` line names `cluster`, or a survivor has refused a connection from this member. The refusal
-    /// covers a member whose own file lacks the line. A line stops counting once the survivor is seen to have committed
-    /// entries beyond it, because it can then never take effect.
-    fn may_have_been_recovered(&self, cluster: ClusterId, wanted: &Wanted) -> bool {
-        self.recovery.pending(cluster, wanted).is_some() || self.recovery.survivor_of(cluster).is_some()
+    /// Returns the address of the peer that has refused this member's data of `cluster`, if one has.
+    fn refused_by(&self, cluster: ClusterId) -> Option<&str> {
+        let refusal = self.refusal.as_ref()?;
+        (refusal.old_cluster == cluster).then_some(refusal.peer_address.as_str())
     }
 
-    fn begin_recovery(&mut self, source: RecoverySource) -> Result<(), StorageError> {
-        assert!(
-            !matches!(self.state, State::Running(_)),
-            "a recovery would miss the later writes of the running node"
-        );
+    fn begin_restore(&mut self) -> Result<(), StorageError> {
         // Files from an attempt that crashed must not become part of the result.
         self.directory.clear_scratch()?;
-        self.state = State::Recovering(source);
+        self.state = State::Restoring;
         Ok(())
     }
 
-    /// Checks the preconditions of a recovery or restore again, because building the data can take minutes.
-    fn may_install(&self, source: &RecoverySource, wanted: &Wanted, answers: &Answers) -> bool {
-        // That peer may have newer data, or may be building a cluster itself.
-        if answers.has_busy_peer() {
-            return false;
-        }
-        match source {
-            // Data that has appeared on any member may be newer than the backup. `show_data` is true if a peer runs a
-            // node or has data on disk. A peer that does not answer is no obstacle: it reported no data before the
-            // restore.
-            RecoverySource::Backup => !answers.show_data() && !self.directory.has_data(),
-            RecoverySource::Survivor(line) => {
-                let is_still_requested = wanted.recovery() == Some(line);
-                // Another member has recovered first, or the old cluster has regained its quorum. `members` returns the
-                // peers that run a node, and `line.cluster` is the old cluster.
-                let would_split_brain = answers
-                    .members()
-                    .any(|peer| peer.cluster != line.cluster || peer.has_leader);
-                let is_newest = newer_data::newer_peer(line, wanted, answers).is_none();
-                is_still_requested && !would_split_brain && is_newest
-            }
-        }
+    /// Checks the preconditions of a restore again, because building the data can take minutes.
+    fn may_install(&self, answers: &Answers) -> bool {
+        // A busy peer may be building a cluster itself, and data that has appeared on any member may be newer than the
+        // backup. A peer that does not answer is no obstacle: it reported no data before the restore.
+        !answers.has_busy_peer() && !answers.show_data() && !self.directory.has_data()
     }
 }

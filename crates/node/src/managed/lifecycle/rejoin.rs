@@ -17,7 +17,6 @@ use quorate_raft::NodeId;
 
 use super::{Lifecycle, State};
 use crate::codec::frame::ClusterId;
-use crate::managed::recovery::RecoveryWatch;
 use crate::managed::{Answers, PriorData, Wanted, inspect};
 use crate::source::{Data, Slot, latest_copies};
 use crate::storage::ancestry::Ancestry;
@@ -63,7 +62,7 @@ impl Lifecycle {
     pub fn reset(&mut self) {
         self.unusable = None;
         self.destination = None;
-        self.recovery = RecoveryWatch::default();
+        self.refusal = None;
         self.state = State::Stopped;
     }
 
@@ -127,13 +126,8 @@ impl Lifecycle {
 
     /// Returns the peers' cluster if the local data has lost its cluster ID, and its ancestry shows that a recovery
     /// separates it from that cluster. The leader would admit this process, whose data may have other writes.
-    pub(super) fn cluster_with_other_ancestry(
-        &self,
-        wanted: &Wanted,
-        answers: &Answers,
-    ) -> Option<ClusterId> {
-        let has_operator_chosen = self.destination.is_some() || wanted.recovery().is_some();
-        if has_operator_chosen || self.joining()?.found != PriorData::Unknown {
+    pub(super) fn cluster_with_other_ancestry(&self, answers: &Answers) -> Option<ClusterId> {
+        if self.destination.is_some() || self.joining()?.found != PriorData::Unknown {
             return None;
         }
         let peers = answers.0.values().filter_map(|answer| answer.provenance.as_ref());

@@ -2,8 +2,7 @@
 //!
 //! In each *round*, the caller requests the status of the processes at the addresses from
 //! [`Lifecycle::reconciler_questions`], passes the answers to [`Lifecycle::reconcile`], and executes the [`Actions`].
-//! *Old data* is the data of the process's earlier member IDs. The *survivor* is the member that a `recover` line in
-//! the members file ([`Wanted`]) selects to bootstrap a new cluster after quorum loss.
+//! *Old data* is the data of the process's earlier member IDs.
 //!
 //! # Invariants
 //!
@@ -11,22 +10,18 @@
 //!   stopped. A crash in between loses the mark, and the restarted node detects the reason again. If its store has
 //!   repaired itself wrongly by then, a comparison with the other members detects that instead.
 //! - A node's files are marked for deletion only if its log is empty.
-//! - A round that finds that a survivor may have replaced the cluster proposes no membership change and deletes no old
-//!   data.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_raft::{Index, Status, Target};
 
-use super::newer_data::{LineVerdict, Objection};
+use super::refusal::Refusal;
 use super::{Assigned, Lifecycle, State, UnusableData};
 use crate::codec::frame::ClusterId;
-use crate::health::{Cause, Effect, Finding};
+use crate::health::Finding;
 use crate::managed::old_data::OldData;
-use crate::managed::recovery::{RecoveryStage, Refusal};
-use crate::managed::{Action, Answers, Examination, GiveUpReason, Reconciler, Recovery, Site, Wanted};
-use crate::source::SourceId;
+use crate::managed::{Action, Answers, Examination, Reconciler, Site, Wanted};
 use crate::storage::{ProgressFile, StorageError};
 
 /// The state that belongs to one run of a node.
@@ -35,8 +30,6 @@ pub(super) struct Running {
     reconciler: Reconciler,
     progress: ProgressFile,
     old_data: OldData,
-    /// True if the node was stopped only until the survivor's state is known. It keeps its member ID.
-    awaits_survivor: bool,
 }
 
 /// The reason why a node has stopped without a shutdown request.
@@ -44,7 +37,7 @@ pub(super) struct Running {
 pub enum Stop {
     /// The node was stopped because of [`Actions::stop`], or the cluster has removed it.
     Removed,
-    /// The survivor at this address has refused the node's connection, because it has recovered the cluster.
+    /// The peer at this address has refused the node's connection, because it has recovered the cluster.
     Recovered(String),
     /// The state machine's embedded store is corrupt.
     Corrupt,
@@ -59,14 +52,10 @@ pub struct Actions {
     pub change: Option<Target>,
     /// The reason to stop the node.
     pub stop: Option<&'static str>,
-    /// Set together with `stop` if the member gives up its member ID.
-    pub give_up: Option<GiveUpReason>,
+    /// True, together with `stop`, if the member gives up its member ID because it was removed.
+    pub gives_up: bool,
     /// The instructions to log if the cluster has lost its quorum.
     pub halted: Option<String>,
-    /// The source whose newer data keeps the `recover` line from taking effect.
-    pub newer_source: Option<SourceId>,
-    /// The line to log with `halted`, for scripts that copy it into the members file.
-    pub recover_line: Option<crate::managed::Recovery>,
     /// The warnings to include in the health report.
     pub findings: Vec<Finding>,
     /// Disk reads to run on another thread, because they may block. Return the value to [`Lifecycle::on_examined`].
@@ -75,26 +64,6 @@ pub struct Actions {
     pub has_deleted: bool,
     /// The error that prevented the deletion of old data.
     pub deletion_error: Option<StorageError>,
-}
-
-impl Actions {
-    fn refuse_line(&mut self, status: &Status, objection: Objection) {
-        let detail = format!("ignores the `recover` line in its members file, because {objection}");
-        self.halted = Some(format!("This member {detail}"));
-        // Each cause has at most one finding, and this one explains the outage.
-        self.findings
-            .retain(|finding| finding.cause != Cause::ListDiffers);
-        self.findings.push(Finding::new(
-            status.id,
-            Cause::ListDiffers,
-            Effect::Warning,
-            detail,
-        ));
-        self.newer_source = match objection {
-            Objection::NewerPeer(source) | Objection::NewerBackup(source) => Some(source),
-            Objection::Key(_) => None,
-        };
-    }
 }
 
 impl Lifecycle {
@@ -121,10 +90,9 @@ impl Lifecycle {
             progress,
             old_data: OldData::new(Arc::clone(&self.directory), cluster, least_free)
                 .with_superseded(assigned.superseded),
-            awaits_survivor: false,
         }));
-        // A survivor's refusal concerned the previous data, and must not stop the new node.
-        self.recovery.refusal = None;
+        // A refusal concerned the previous data, and must not stop the new node.
+        self.refusal = None;
         self.destination = None;
 
         // A joining node knows its peers only from memory until it receives a configuration. If it restarts before
@@ -144,12 +112,10 @@ impl Lifecycle {
         };
         let mut addresses = running.reconciler.addresses_to_poll(status, wanted, now);
 
-        // The reconciler polls nothing in a healthy cluster. But a survivor that is not polled would look unreachable
-        // and stop this node, and deleting old data early requires peers to confirm their copies. `pending` returns a
-        // `recover` line that can still replace this cluster. `needs_answers` is true if there is old data, and this
-        // node is a witness or lacks disk space, so it may never have a complete copy of its own.
-        let is_recovery_pending = self.recovery.pending(running.cluster, wanted).is_some();
-        if is_recovery_pending || running.old_data.needs_answers(status) {
+        // The reconciler polls nothing in a healthy cluster. But deleting old data early requires peers to confirm their
+        // copies. `needs_answers` is true if there is old data, and this node is a witness or lacks disk space, so it
+        // may never have a complete copy of its own.
+        if running.old_data.needs_answers(status) {
             addresses.extend(wanted.members().iter().map(|listed| listed.address.clone()));
             addresses.sort();
             addresses.dedup();
@@ -170,16 +136,6 @@ impl Lifecycle {
             return actions;
         };
 
-        // If this node kept running, the old cluster could acknowledge writes that the recovered one lacks.
-        // `NotStarted` means that no recovery is requested, the survivor answered with this cluster's data, or this
-        // member is the survivor. Whether to give up the ID is decided after the node has stopped.
-        let stage = self.recovery.stage(&self.name, running.cluster, wanted, answers);
-        if stage != RecoveryStage::NotStarted {
-            running.awaits_survivor = true;
-            actions.stop = Some(MAY_BE_RECOVERED);
-            return actions;
-        }
-
         let action = running.reconciler.decide(status, wanted, answers, now);
         actions.findings = running.reconciler.findings(status, wanted, answers, now);
         running.old_data.end_round(status, answers, &mut actions);
@@ -187,33 +143,17 @@ impl Lifecycle {
         match action {
             None => {}
             Some(Action::Change(target)) => actions.change = Some(target),
-            Some(Action::Halted) => {
-                actions.halted = Some(running.reconciler.advice(status, wanted, answers));
-                actions.recover_line = running.reconciler.recover_line(status, wanted, answers);
-            }
-            // The ID was removed, or its cluster was replaced. The process keeps the data and rejoins with a new ID.
-            Some(Action::GiveUp(reason)) => {
+            Some(Action::Halted) => actions.halted = Some(running.reconciler.advice(wanted, answers)),
+            // The ID was removed. The process keeps the data and rejoins with a new ID.
+            Some(Action::GiveUp) => {
                 self.unusable = Some(UnusableData::Outdated);
-                actions.give_up = Some(reason);
-                actions.stop = Some(reason.message());
+                actions.gives_up = true;
+                actions.stop = Some(REMOVED);
             }
             // The log is empty and no quorum is possible. A running node would keep the others from bootstrapping.
             Some(Action::Abandon) => {
                 self.mark_for_deletion(status);
                 actions.stop = Some(EMPTY_LOG);
-            }
-            // Quorum is lost, and the `recover` line matches this node's name, cluster and last entry. The next start
-            // recovers only if the file still has that line.
-            Some(Action::Recover) => {
-                let line = Recovery::new(&self.name, running.cluster, status.last);
-                match self.check_line(&line, wanted, answers, now) {
-                    LineVerdict::Allowed => {
-                        self.unusable = Some(UnusableData::Survivor(line));
-                        actions.stop = Some(SELECTED_AS_SURVIVOR);
-                    }
-                    LineVerdict::Postponed => {}
-                    LineVerdict::Refused(objection) => actions.refuse_line(status, objection),
-                }
             }
         }
         actions
@@ -254,16 +194,11 @@ impl Lifecycle {
         };
         // The data may have writes that the new cluster lacks, so it stays usable while the process waits. The recorded
         // refusal keeps the next start from running the node again.
-        if let Stop::Recovered(survivor_address) = stop {
-            self.recovery.refusal = Some(Refusal {
+        if let Stop::Recovered(peer_address) = stop {
+            self.refusal = Some(Refusal {
                 old_cluster: running.cluster,
-                survivor_address,
+                peer_address,
             });
-            return true;
-        }
-        // If the recovery does not happen, the old cluster may need this ID's vote, even if it is no longer listed.
-        // This stop is reported as `Removed`, so the code below would give up the ID.
-        if running.awaits_survivor {
             return true;
         }
         // The operator has removed this member from the file, so no leader would add it again.
@@ -283,7 +218,7 @@ impl Lifecycle {
         // a replacement.
         let needs_new_id = stop == Stop::Removed || running.progress.is_retired();
         if needs_new_id {
-            // Overwriting an existing reason would cancel the recovery or deletion for which the node was stopped.
+            // Overwriting an existing reason would cancel the deletion for which the node was stopped.
             self.unusable.get_or_insert(UnusableData::Outdated);
         }
         needs_new_id
@@ -319,7 +254,4 @@ impl Lifecycle {
 const EMPTY_LOG: &str = "this member's Raft log is empty, and no leader can replicate to it";
 const INTERRUPTED_JOIN: &str =
     "this member was previously shut down before it received the cluster membership";
-const MAY_BE_RECOVERED: &str =
-    "the member named in the `recover` line of the members file may have bootstrapped a new cluster";
-const SELECTED_AS_SURVIVOR: &str =
-    "the `recover` line in the members file selects this member to recover the cluster";
+const REMOVED: &str = "this member was replaced or removed from the cluster";

@@ -7,8 +7,7 @@
 //! - An [`Assignment`]: a configuration that includes its new member ID. The [`Joiner`] decides when it has one.
 //! - The end of a conflict between its data and another cluster (see [`super::contested`]).
 //! - Disk space to *set aside* corrupt data, which means moving it to the `set-aside` subdirectory.
-//! - An answer from the *survivor*: the member that a `recover` line in the members file selects to bootstrap a new
-//!   cluster after quorum loss.
+//! - The end of a [refusal](super::refusal) by a cluster that has replaced its own.
 //!
 //! `Lifecycle::unusable` records, in memory only, why the current data must not be used: during a wait, either it is
 //! `Corrupt`, or its member ID was given up (`Outdated`).
@@ -24,10 +23,9 @@
 
 use std::time::Duration;
 
-use super::{Assigned, Inputs, Lifecycle, Next, RecoverySource, State, UnusableData};
+use super::{Assigned, Inputs, Lifecycle, Next, State, UnusableData};
 use crate::codec::frame::ClusterId;
 use crate::managed::old_data::superseded;
-use crate::managed::recovery::RecoveryStage;
 use crate::managed::{Answers, Assignment, JoinDecision, Joiner, PriorData, ProcessStatus, Wait, Wanted};
 use crate::startup::StartPlan;
 use crate::storage::StorageError;
@@ -40,8 +38,6 @@ pub(super) struct Joining {
     /// identified only by its cluster ID, if that is readable.
     pub(super) found: PriorData,
     since: Duration,
-    /// True if the members file had a `recover` line at the start. The old ID may have been given up because of it.
-    had_recover_line: bool,
     /// The outcome of the last round.
     pub(super) wait: Option<Wait>,
 }
@@ -62,12 +58,12 @@ impl Lifecycle {
         }
 
         let mut addresses = inputs.wanted.others(&self.name);
-        // A survivor that refused this member's connection may not be in its file, but only its answer can lift the
+        // A peer that refused this member's connection may not be in its file, but only its answer can lift the
         // refusal. The second condition only avoids a duplicate request.
-        if let Some(refusal) = &self.recovery.refusal
-            && !addresses.contains(&refusal.survivor_address)
+        if let Some(refusal) = &self.refusal
+            && !addresses.contains(&refusal.peer_address)
         {
-            addresses.push(refusal.survivor_address.clone());
+            addresses.push(refusal.peer_address.clone());
         }
         addresses
     }
@@ -102,7 +98,7 @@ impl Lifecycle {
     pub fn decide(&mut self, inputs: &Inputs, answers: &Answers) -> Result<Option<Next>, StorageError> {
         let may_have_missed_recovery = matches!(
             self.state,
-            State::AwaitingSurvivor(_) | State::Contested(_) | State::Joining(_)
+            State::Refused(_) | State::Contested(_) | State::Joining(_)
         );
         if may_have_missed_recovery && self.follow_successor(answers) {
             return Ok(Some(Next::Retry));
@@ -119,15 +115,13 @@ impl Lifecycle {
                 let since = *since.get_or_insert(inputs.now);
                 Ok(self.decide_awaiting_space(since, inputs.now))
             }
-            State::AwaitingSurvivor(ref plan) => {
-                Ok(self.decide_awaiting_survivor(StartPlan::clone(plan), &inputs.wanted, answers))
-            }
+            State::Refused(ref plan) => Ok(self.decide_refused(StartPlan::clone(plan), answers)),
             State::Joining(_) => self.decide_joining(inputs, answers),
             // The state changed during the round, for example because a volume was mounted.
             State::Stopped
             | State::NoUsableData(_)
             | State::Assigned(_)
-            | State::Recovering(_)
+            | State::Restoring
             | State::Running(_) => Ok(Some(Next::Retry)),
         }
     }
@@ -141,29 +135,16 @@ impl Lifecycle {
         self.directory.check_move_fits().is_ok().then_some(Next::Retry)
     }
 
-    fn decide_awaiting_survivor(
-        &mut self,
-        plan: StartPlan,
-        wanted: &Wanted,
-        answers: &Answers,
-    ) -> Option<Next> {
-        match self.recovery.stage(&self.name, plan.cluster, wanted, answers) {
-            // No refusal is in effect, and either no `recover` line applies, the survivor still has the old cluster's
-            // data, or this member is the survivor.
-            RecoveryStage::NotStarted => Some(Next::Open(plan)),
-            // The survivor may have bootstrapped a new cluster. Starting the node could give the old cluster a quorum
-            // next to it.
-            RecoveryStage::Unknown => None,
-            // The new cluster exists, and the `recover` line authorizes giving up the old ID in order to join it.
-            RecoveryStage::Done => {
-                self.unusable = Some(UnusableData::Outdated);
-                Some(Next::Retry)
-            }
-        }
+    fn decide_refused(&mut self, plan: StartPlan, answers: &Answers) -> Option<Next> {
+        // Otherwise the member would wait until it is restarted, even though the new cluster is gone.
+        self.refusal.take_if(|refusal| refusal.is_obsolete(answers));
+        self.refused_by(plan.cluster)
+            .is_none()
+            .then_some(Next::Open(plan))
     }
 
     fn decide_joining(&mut self, inputs: &Inputs, answers: &Answers) -> Result<Option<Next>, StorageError> {
-        let foreign = self.cluster_with_other_ancestry(&inputs.wanted, answers);
+        let foreign = self.cluster_with_other_ancestry(answers);
         let State::Joining(joining) = &mut self.state else {
             unreachable!("only a joining process has a joiner");
         };
@@ -172,13 +153,7 @@ impl Lifecycle {
             return Ok(None);
         }
 
-        let has_new_data = joining.is_new_data(self.directory.prior_data());
-        // If the operator has canceled the recovery, the old cluster may need the old ID for its quorum. Without
-        // unusable data, there is no old ID to return to. Without `had_recover_line`, an ordinary replacement would
-        // start over in every round.
-        let is_recovery_canceled =
-            self.unusable.is_some() && joining.had_recover_line && inputs.wanted.recovery().is_none();
-        if has_new_data || is_recovery_canceled {
+        if joining.is_new_data(self.directory.prior_data()) {
             return Ok(Some(self.reconsider_data()));
         }
 
@@ -204,7 +179,7 @@ impl Lifecycle {
             }
             // All members in the file have reported no data, and have agreed that only this one restores the backup.
             JoinDecision::Restore => {
-                self.begin_recovery(RecoverySource::Backup)?;
+                self.begin_restore()?;
                 Ok(Some(Next::Restore))
             }
             // All members in the file have reported no data and agreed on the cluster, so nothing is set aside.
@@ -283,7 +258,6 @@ impl Lifecycle {
             joiner,
             found,
             since: inputs.now,
-            had_recover_line: inputs.wanted.recovery().is_some() && self.destination.is_none(),
             wait: None,
         }));
     }
@@ -309,17 +283,10 @@ impl Joining {
         if self.wait == Some(Wait::ForLeader) {
             return false;
         }
-        // A peer that can repair the data may have come back.
-        if *unusable == UnusableData::Corrupt {
-            return now >= self.since + REPAIR_RETRY_INTERVAL;
-        }
-        // The cluster that looked like the survivor's may have been an unrelated one, and may be gone. Without a
-        // `recover` line, the ID was given up for a permanent reason, such as its removal, so a retry is useless.
-        self.had_recover_line && now >= self.since + RECOVERY_RECHECK_INTERVAL
+        // A peer that can repair the data may have come back. An ID that was given up never becomes valid again.
+        *unusable == UnusableData::Corrupt && now >= self.since + REPAIR_RETRY_INTERVAL
     }
 }
 
 /// How often corrupt data is opened again. This is long, because each attempt reads the data and interrupts joining.
 const REPAIR_RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// How often a recovery is checked again. This is short, because the check costs only a round of status requests.
-const RECOVERY_RECHECK_INTERVAL: Duration = Duration::from_secs(5);

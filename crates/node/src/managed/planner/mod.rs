@@ -152,8 +152,8 @@ impl Planner<'_> {
         })
     }
 
-    /// The leader counts without an answer, because it usually does not poll itself. A voter that has not answered, or
-    /// that reports no checksum of its file (release 0.2.0), counts as having a different file.
+    /// The leader counts without an answer, because it usually does not poll itself. A voter that has not answered
+    /// counts as having a different file.
     fn quorum_has_same_file(&self) -> bool {
         let checksum = Some(self.wanted.checksum());
         self.status.configuration.has_quorum(|node| {

@@ -84,9 +84,8 @@ impl Planner<'_> {
                 // While the voters' files differ, `listed` comes from the configuration instead. If the leader's own
                 // file omits the name, a new ID would add a voter that is about to be removed.
                 let is_in_own_file = self.wanted.named(&listed.name).is_some();
-                // A wrong address must not make a member of another cluster set its data aside. `admits` is false for
-                // data of another cluster, unless the file's `recover` line says that cluster is being replaced.
-                let may_join = self.wanted.admits(joiner.prior_data, self.cluster);
+                // A wrong address must not make a member of another cluster set its data aside.
+                let may_join = joiner.prior_data.may_join(self.cluster);
                 (is_in_own_file && may_join).then_some(joiner.candidate)
             }
             // The process runs a Raft node. If that is in another cluster, an equal member ID means nothing.

@@ -1,8 +1,7 @@
 //! Explains to the operator the membership problems that a managed cluster does not fix automatically.
 //!
 //! The inputs are the members file ([`Wanted`]), the node's Raft status, and the [`Answers`] to its latest status
-//! requests. A *listed* member is an entry of the file. A `recover` line in the file selects the member whose data
-//! bootstraps a new cluster after quorum loss.
+//! requests. A *listed* member is an entry of the file.
 //!
 //! A *recorded* name or address is the one in the Raft configuration. A *witness* votes but stores no data. A process
 //! answers as `Member` if it runs a Raft node, and as `Unjoined` if it waits for a member ID. In that case,
@@ -10,8 +9,7 @@
 //!
 //! # Invariants
 //!
-//! - Nothing here changes any state, but operators act on the text. A `recover` line can lose writes, so it is not
-//!   suggested by a witness, or while a listed member answers with another cluster's data (see `foreign_member`).
+//! - Nothing here changes any state.
 //! - Each cause has at most one finding.
 
 use std::collections::BTreeMap;
@@ -23,7 +21,7 @@ use super::Reconciler;
 use crate::codec::MemberContext;
 use crate::health::{Cause, DIFFERS_FROM_MEMBERSHIP, Effect, Finding, RUN_RECOVERY};
 use crate::managed::site::managed_members;
-use crate::managed::{Answers, PriorData, Recovery, State, Wanted, WantedMember, is_active, name_of};
+use crate::managed::{Answers, Wanted, WantedMember, is_active, name_of};
 use crate::roster::address_of;
 
 impl Reconciler {
@@ -44,8 +42,6 @@ impl Reconciler {
             findings.push(warning(Cause::ListDiffers, detail));
         } else if let Some(detail) = self.differences(status, wanted, now) {
             findings.push(warning(Cause::ListDiffers, detail));
-        } else if let Some(detail) = self.unneeded_recover_line(status, wanted) {
-            findings.push(warning(Cause::ListDiffers, detail));
         }
 
         if let Some(name) = self.foreign_member(wanted, answers) {
@@ -58,51 +54,23 @@ impl Reconciler {
 
     /// Returns instructions for the operator of a cluster that [cannot elect a leader](super::Action::Halted).
     #[must_use]
-    pub fn advice(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> String {
+    pub fn advice(&self, wanted: &Wanted, answers: &Answers) -> String {
         if let Some(name) = self.foreign_member(wanted, answers) {
             return format!(
                 "Member {name:?} has data that belongs to a different cluster. To choose which cluster to keep, \
                  {RUN_RECOVERY}"
             );
         }
-        // Without this message, a mistyped or outdated line would be ignored with no explanation.
-        // A line that names another survivor is for that member to check, because it describes that member's log.
-        if let Some(line) = wanted.recovery()
-            && line.survivor == self.name
-            && !self.is_survivor(status, wanted)
-        {
-            return format!(
-                "The line `{line}` in the members file is ignored because it does not match this member's \
-                 cluster ID or last log entry. Delete the line, and {RUN_RECOVERY}"
-            );
-        }
         format!("Start or repair the failed members. If that is not possible, {RUN_RECOVERY}")
-    }
-
-    /// Returns the `recover` line that selects this member as the survivor, unless it must not be one.
-    #[must_use]
-    pub fn recover_line(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> Option<Recovery> {
-        // The cluster may have been recovered already, and a second recovery would cause split brain.
-        let may_be_recovered = self.foreign_member(wanted, answers).is_some();
-        let has_data = status.configuration.kind(status.id) == MemberKind::Full;
-        (has_data && !may_be_recovered).then(|| Recovery::new(&self.name, self.cluster, status.last))
     }
 
     /// Returns the name of a process at a listed address that has the data of another cluster.
     fn foreign_member<'a>(&self, wanted: &Wanted, answers: &'a Answers) -> Option<&'a str> {
-        // `admits` is false only for data that is known to be another cluster's. It excuses the cluster that a
-        // `recover` line replaces, since its members are about to rejoin. A cluster that still has a leader is not
-        // excused: that is split brain.
-        let is_foreign = |state: &State| match state {
-            State::Member(peer) if peer.has_leader => peer.cluster != self.cluster,
-            State::Member(peer) => !wanted.admits(PriorData::Cluster(peer.cluster), self.cluster),
-            State::Unjoined(joiner) => !wanted.admits(joiner.prior_data, self.cluster),
-        };
         wanted
             .members()
             .iter()
             .filter_map(|listed| answers.0.get(&listed.address))
-            .find(|answer| is_foreign(&answer.state))
+            .find(|answer| answer.state.has_data_of_other_cluster(self.cluster))
             .map(|answer| answer.name.as_str())
     }
 
@@ -135,20 +103,6 @@ impl Reconciler {
             }
         }
         None
-    }
-
-    /// Describes a `recover` line for a working cluster. Such a line can stop members when the member that it names
-    /// is unreachable. A line for another cluster ID is normal after a recovery.
-    fn unneeded_recover_line(&self, status: &Status, wanted: &Wanted) -> Option<String> {
-        let line = wanted.recovery()?;
-        // Without a leader, the line may be needed, and the operator must not be told to delete it.
-        if line.cluster != self.cluster || status.leader.is_none() {
-            return None;
-        }
-        Some(format!(
-            "has `{line}` in its members file although the cluster has a leader and does not need \
-             recovery; delete that line"
-        ))
     }
 
     /// Describes how the members file differs from the voters and standbys, counting a pending change as done.

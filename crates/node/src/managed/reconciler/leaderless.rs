@@ -1,27 +1,24 @@
 //! Decides what a running member does once it has had no leader for several election timeouts. Performs no I/O.
 //!
-//! The evidence is the [`Answers`] to status requests, sent to the addresses in the members file ([`Wanted`]) and in
-//! the Raft configuration. After permanent quorum loss, an operator adds a `recover` line to that file. The line
-//! selects the *survivor*: the member whose data bootstraps a new cluster.
+//! The evidence is the [`Answers`] to status requests, sent to the addresses in the members file and in the Raft
+//! configuration.
 //!
 //! A process answers as `Member` if it runs a Raft node, and as `Unjoined` if it waits to start one with the ID
 //! `candidate`. The caller executes the result: `GiveUp` rejoins with a new member ID, `Abandon` deletes the node's
-//! files first, `Recover` bootstraps the new cluster, and `Halted` only logs instructions for the operator.
+//! files first, and `Halted` only logs instructions for the operator.
 //!
 //! # Invariants
 //!
 //! - Giving up a member ID is always safe. To the other members it looks like a crash, and the data is kept.
 //! - A node's files are deleted ([`Action::Abandon`]) only if its log is empty.
-//! - A recovery can lose acknowledged writes, so no timeout triggers one. It requires a `recover` line that matches
-//!   this member's log exactly, and no sign of a leader or of another cluster.
+//! - A recovery can lose acknowledged writes, so no timeout triggers one. Only an operator does.
 
 use std::time::Duration;
 
 use quorate_raft::{Index, MemberKind, NodeId, Status};
 
-use super::{Action, GiveUpReason, Reconciler};
-use crate::managed::recovery::has_survivor_bootstrapped;
-use crate::managed::{Answers, Membership, State, Wanted};
+use super::{Action, Reconciler};
+use crate::managed::{Answers, Membership, State};
 use crate::roster::address_of;
 
 impl Reconciler {
@@ -29,13 +26,12 @@ impl Reconciler {
     pub(super) fn decide_without_leader(
         &mut self,
         status: &Status,
-        wanted: &Wanted,
         answers: &Answers,
         now: Duration,
     ) -> Option<Action> {
         assert!(
             status.leader.is_none(),
-            "{} must not give up or recover while it has a leader",
+            "{} must not give up while it has a leader",
             status.id
         );
         // This timer keeps running only if its condition is found again below.
@@ -48,16 +44,11 @@ impl Reconciler {
 
         // A member that was removed while it was down never hears from a leader again, and would wait forever.
         if self.was_removed(status, &peers) {
-            return Some(Action::GiveUp(GiveUpReason::Removed));
+            return Some(Action::GiveUp);
         }
         // A peer knows a leader, so this member may merely be partitioned. A recovery could cause split brain.
         if peers.iter().any(|peer| peer.has_leader) {
             return None;
-        }
-        // A `recover` line names this cluster, and the answers show its survivor in another one. The old cluster must
-        // not regain a quorum next to the cluster that replaces it.
-        if has_survivor_bootstrapped(self.cluster, wanted, answers) {
-            return Some(Action::GiveUp(GiveUpReason::Recovered));
         }
         // An empty log has nothing to lose or recover, but a running node prevents the others from bootstrapping.
         // While a quorum is still possible, the node stays, because the first election may need its vote.
@@ -65,7 +56,7 @@ impl Reconciler {
             return is_quorum_lost(status, &peers, answers).then_some(Action::Abandon);
         }
 
-        // A cluster that can still elect a leader loses no write by waiting, so even a matching line is ignored.
+        // A cluster that can still elect a leader loses no write by waiting.
         match reachable_quorum(status, &peers) {
             ReachableQuorum::FullMembers => return None,
             ReachableQuorum::NeedsWitness => {
@@ -77,11 +68,7 @@ impl Reconciler {
             ReachableQuorum::Missing => {}
         }
 
-        if self.is_survivor(status, wanted) && !self.has_rival(status, wanted, answers) {
-            Some(Action::Recover)
-        } else {
-            Some(Action::Halted)
-        }
+        Some(Action::Halted)
     }
 
     /// True if the newest committed configuration that a peer reports omits this node.
@@ -97,37 +84,6 @@ impl Reconciler {
             .filter(|peer| !peer.members.is_unknown() && peer.commit_index >= min_commit_index)
             .max_by_key(|peer| peer.commit_index);
         newest.is_some_and(|peer| !peer.members.is_member(status.id))
-    }
-
-    /// True if the `recover` line selects this node in its current state.
-    pub(super) fn is_survivor(&self, status: &Status, wanted: &Wanted) -> bool {
-        let Some(line) = wanted.recovery() else {
-            return false;
-        };
-        // A line that is left in the file must not turn a later outage into a recovery. A recovery changes the
-        // cluster ID, and a new leader of the old cluster appends an entry, so either one invalidates the line.
-        let is_same_cluster = line.cluster == self.cluster;
-        let is_same_log = line.last == status.last;
-        // Several members can have the same log. Without the name, each of them would bootstrap a cluster.
-        line.survivor == self.name && is_same_cluster && is_same_log
-    }
-
-    /// True if another process may have performed the recovery, or has taken this member's address.
-    fn has_rival(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> bool {
-        wanted.members().iter().any(|listed| {
-            // Missing answers are expected after quorum loss. Counting them as rivals would prevent the recovery.
-            let Some(answer) = answers.0.get(&listed.address) else {
-                return false;
-            };
-            // The other cluster may be the result of this recovery. Repeating it would create a second one.
-            if answer.state.has_data_of_other_cluster(self.cluster) {
-                return true;
-            }
-            // The other members look for the survivor at its listed address, and would not see the new cluster.
-            // The caller makes a survivor poll its own address for this check.
-            let is_this_node = matches!(&answer.state, State::Member(peer) if peer.node == status.id);
-            listed.name == self.name && !is_this_node
-        })
     }
 }
 

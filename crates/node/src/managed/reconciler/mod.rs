@@ -6,8 +6,7 @@
 //! removed or quorum is lost.
 //!
 //! A *listed* name or address is in the members file, and a *recorded* one is in the Raft configuration. A member is
-//! *active* if the leader has had contact with it within an election timeout. The *survivor* is the member that an
-//! operator selects, with a `recover` line in the file, to bootstrap a new cluster after quorum loss.
+//! *active* if the leader has had contact with it within an election timeout.
 //!
 //! # Invariants
 //!
@@ -67,37 +66,17 @@ struct FileVersion {
     first_seen: Duration,
 }
 
-/// The reason why a member gives up its member ID.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GiveUpReason {
-    /// Peers report a membership that no longer includes this member.
-    Removed,
-    /// The survivor has bootstrapped a new cluster.
-    Recovered,
-}
-
-impl GiveUpReason {
-    pub(super) fn message(self) -> &'static str {
-        match self {
-            Self::Removed => "this member was replaced or removed from the cluster",
-            Self::Recovered => "the member named in the `recover` line has bootstrapped a new cluster",
-        }
-    }
-}
-
 /// What a running member does at the end of a round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Propose this membership, on the condition that the configuration is still the one it was planned from.
     Change(Target),
     /// Stop the node, keep its data, and rejoin with a new member ID.
-    GiveUp(GiveUpReason),
+    GiveUp,
     /// Stop the node, delete its files, and rejoin. Its log is empty, and no leader will ever replicate to it.
     Abandon,
     /// Report that the reachable members cannot elect a leader, and explain how to recover.
     Halted,
-    /// Stop the node and bootstrap a single-member cluster from its data, because it is the survivor.
-    Recover,
 }
 
 impl Reconciler {
@@ -190,7 +169,7 @@ impl Reconciler {
         if !self.has_lasted(self.leaderless_since, now) {
             return None;
         }
-        self.decide_without_leader(status, wanted, answers, now)
+        self.decide_without_leader(status, answers, now)
     }
 
     /// Returns the addresses to connect to instead of the recorded ones. Without them, a cluster in which a majority
@@ -245,11 +224,8 @@ impl Reconciler {
         // A new name is recorded only after the member has answered with it. That includes the leader.
         let is_renamed_leader =
             status.role == RoleKind::Leader && !has_listed_name(&status.configuration, status.id, wanted);
-        // A survivor must not bootstrap a cluster at an address that leads to another process.
-        // `is_survivor` is true if the `recover` line matches this member's name, cluster ID and last log entry.
-        let is_survivor = self.is_survivor(status, wanted);
 
-        !is_listed_there || is_renamed_leader || is_survivor
+        !is_listed_there || is_renamed_leader
     }
 
     /// Starts the timers of conditions that have appeared, and clears those of conditions that have ended.

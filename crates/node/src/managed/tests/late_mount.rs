@@ -29,11 +29,10 @@ pub(super) fn open_storage(disk: &MemDisk, cluster: ClusterId) -> Storage {
 
 #[test]
 fn crash_after_a_late_mount_waits_or_continues_the_restored_cluster() {
-    let wanted = "a=h:1".parse().unwrap();
     for nth in 1.. {
         let hidden = MemDisk::new();
         let mut process = Lifecycle::new("a", directory(&hidden));
-        assert_eq!(process.start(&wanted).unwrap(), None);
+        assert_eq!(process.start().unwrap(), None);
         let progress = open_storage(&hidden, RESTORED).progress_file();
         Ancestry::default()
             .of_successor(ORIGINAL, EntryId::ZERO)
@@ -45,19 +44,19 @@ fn crash_after_a_late_mount_waits_or_continues_the_restored_cluster() {
         drop(open_storage(&volume, ORIGINAL));
         volume.fail_nth(DiskOp::Rename, nth);
         process.mount(directory(&volume));
-        let is_complete = process.start(&wanted).is_ok();
+        let is_complete = process.start().is_ok();
         volume.clear_faults();
         volume.lose_unsynced();
 
         let mut process = Lifecycle::new("a", directory(&volume));
-        if let Some(Next::Open(_)) = process.start(&wanted).unwrap() {
+        if let Some(Next::Open(_)) = process.start().unwrap() {
             drop(open_storage(&volume, RESTORED));
             let kept = directory(&volume).subdirectory(Path::new("set-aside/1"));
             assert_eq!(identity::owner(kept.as_ref()).unwrap().cluster, ORIGINAL);
         } else {
             assert!(!is_complete);
             assert!(matches!(
-                process.blocker(&wanted),
+                process.blocker(),
                 Some(Blocker::Contested(Conflict::Mounted(ORIGINAL)))
             ));
             assert_eq!(identity::owner(&hidden).unwrap().cluster, RESTORED);
@@ -70,19 +69,18 @@ fn crash_after_a_late_mount_waits_or_continues_the_restored_cluster() {
 
 #[test]
 fn unmounted_volume_keeps_its_data_and_starts_when_it_returns() {
-    let wanted = "a=h:1".parse().unwrap();
     let volume = MemDisk::new();
     let progress = open_storage(&volume, ORIGINAL).progress_file();
     let mut process = Lifecycle::new("a", directory(&volume));
-    assert!(matches!(process.start(&wanted).unwrap(), Some(Next::Open(_))));
+    assert!(matches!(process.start().unwrap(), Some(Next::Open(_))));
     process.on_started((ORIGINAL, &status()), progress, Duration::from_secs(1), 0);
 
     let beneath = MemDisk::new();
     drop(open_storage(&beneath, RESTORED));
     process.mount(directory(&beneath));
-    assert_eq!(process.start(&wanted).unwrap(), None);
+    assert_eq!(process.start().unwrap(), None);
 
     process.mount(directory(&volume));
-    assert!(matches!(process.start(&wanted).unwrap(), Some(Next::Open(_))));
+    assert!(matches!(process.start().unwrap(), Some(Next::Open(_))));
     assert_eq!(identity::owner(&volume).unwrap().cluster, ORIGINAL);
 }

@@ -131,7 +131,7 @@ fn newcomer_ignores_a_peer_that_has_not_seen_it_join() {
             ..status()
         };
         let action = decide(&newcomer, LIST, &answer_of_second("b", &peer, LIST, true));
-        assert_eq!(matches!(action, Some(Action::GiveUp(_))), gives_up, "{commit}");
+        assert_eq!(matches!(action, Some(Action::GiveUp)), gives_up, "{commit}");
     }
 }
 

@@ -21,9 +21,7 @@ fn old_data_is_kept_if_an_already_scanned_record_is_repaired_only_in_memory() {
     // The scan needs two steps for these records, and passes the first record in the first step.
     disk.create_dir(Path::new("snapshots")).unwrap();
     let snapshots = Snapshots::open(Arc::new(disk.clone())).unwrap();
-    let records = snapshots
-        .open_records(Options::default(), crate::contract::no_export, None)
-        .unwrap();
+    let records = snapshots.open_records(Options::default()).unwrap();
     let live = records.segments();
     let first = Position::new(1, 0);
     let value = Bytes::from_static(b"the first record");

@@ -67,11 +67,13 @@ fn member_stops_waiting_for_a_lost_successor_once_its_own_cluster_has_a_leader()
             .map(|(address, peer)| ((*address).to_owned(), peer.clone()));
         process.decide(&inputs, &Answers::from_iter(answers)).unwrap()
     };
-    // The member's own file names a survivor, so it asks its peers before it starts a node.
-    let with_line = format!("a=h:1,b=h:2,c=h:3,recover b {OLD} {LAST}");
-    assert_eq!(process.start(&with_line.parse().unwrap()).unwrap(), None);
+    // A member of the successor has refused this one, so it asks its peers before it starts a node.
+    let progress = open_storage(&disk, OLD).progress_file();
+    process.on_started((OLD, &status()), progress, Duration::from_secs(1), 0);
+    assert!(process.on_stopped(Stop::Recovered("h:2".to_owned()), &wanted));
+    assert_eq!(process.start().unwrap(), None);
     assert_eq!(round(&mut process, &[("h:2", new.clone())]), Some(Next::Retry));
-    assert_eq!(process.start(&wanted).unwrap(), None);
+    assert_eq!(process.start().unwrap(), None);
 
     // The successor still runs, or may be on the member that does not answer.
     assert_eq!(round(&mut process, &[("h:2", new), ("h:3", old("c"))]), None);
@@ -79,11 +81,11 @@ fn member_stops_waiting_for_a_lost_successor_once_its_own_cluster_has_a_leader()
 
     let without_successor = [("h:2", old("b")), ("h:3", old("c"))];
     assert_eq!(round(&mut process, &without_successor), Some(Next::Retry));
-    assert!(matches!(process.start(&wanted).unwrap(), Some(Next::Open(_))));
+    assert!(matches!(process.start().unwrap(), Some(Next::Open(_))));
 
     // An operator's choice stays in effect.
     process.rejoin(NEW, None);
-    assert_eq!(process.start(&wanted).unwrap(), None);
+    assert_eq!(process.start().unwrap(), None);
     assert_eq!(round(&mut process, &without_successor), None);
 }
 
@@ -157,10 +159,10 @@ fn asks_to_join(disk: &MemDisk, ancestry: &Ancestry) -> bool {
     let mut process = Lifecycle::new("a", directory(&disk));
     // Following a successor starts the process over.
     for _ in 0..2 {
-        assert_eq!(process.start(&wanted).unwrap(), None);
+        assert_eq!(process.start().unwrap(), None);
         process.addresses_to_poll(&inputs);
         process.decide(&inputs, &answers).unwrap();
     }
     let state = process.process_status(&wanted).map(|status| status.state);
-    matches!(state, Some(State::Unjoined(joiner)) if wanted.admits(joiner.prior_data, NEW))
+    matches!(state, Some(State::Unjoined(joiner)) if joiner.prior_data.may_join(NEW))
 }

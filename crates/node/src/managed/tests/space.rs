@@ -19,7 +19,7 @@ fn member_without_space_retries_the_repair() {
     let next = process.decide(&inputs, &Answers::default()).unwrap();
     assert_eq!(next, Some(Next::Retry));
     // The data is examined again. It has no readable identity here.
-    assert_eq!(process.start(&inputs.wanted).unwrap(), Some(Next::Diagnose));
+    assert_eq!(process.start().unwrap(), Some(Next::Diagnose));
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn member_asks_to_join_once_space_returns() {
     disk.set_capacity(1 << 30);
     let next = process.decide(&inputs, &Answers::default()).unwrap();
     assert_eq!(next, Some(Next::Retry));
-    assert_eq!(process.start(&inputs.wanted).unwrap(), None);
+    assert_eq!(process.start().unwrap(), None);
     process.addresses_to_poll(&inputs);
     assert!(process.process_status(&inputs.wanted).is_some());
 }
@@ -65,7 +65,7 @@ fn waiting_for_space() -> WaitingMember {
     };
     let mut process = Lifecycle::new("a", directory);
     assert!(process.on_damage(&damage, &inputs.wanted));
-    assert_eq!(process.start(&inputs.wanted).unwrap(), None);
+    assert_eq!(process.start().unwrap(), None);
     process.addresses_to_poll(&inputs);
     assert_eq!(process.decide(&inputs, &Answers::default()).unwrap(), None);
     // Without a status, the leader cannot admit a new member ID.

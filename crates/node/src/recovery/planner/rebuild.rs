@@ -3,16 +3,23 @@
 use quorate_raft::MemberKind;
 
 use super::{histories, sites};
+use crate::codec::Release;
 use crate::codec::frame::ClusterId;
+use crate::recovery::Slot;
 use crate::recovery::{Action, Intent, Plan, PlanError, Rebuild, Source, SourceId, Survey};
 use crate::storage::ancestry::Ancestry;
 
 /// Plans a cluster that is built from one of `candidates`, which all have the same contents.
 pub(super) fn plan(survey: &Survey, candidates: &[&Source]) -> Result<Plan, PlanError> {
     super::check_earlier_builders(survey)?;
-    // Such a member would keep running in the old cluster, and may have newer data.
-    if let Some(member) = survey.unreachable.iter().find(|member| member.is_older_release) {
-        return Err(PlanError::OlderRelease(member.id.clone()));
+    for (name, report) in &survey.reports {
+        // Such a member could not join the new cluster, and would build one without the current revocations.
+        if Release::parse(&report.version).is_some_and(|release| release.check_peer().is_err()) {
+            return Err(PlanError::OlderRelease(SourceId::Member(
+                name.clone(),
+                Slot::Current,
+            )));
+        }
     }
     survey.check_missing_members()?;
 

@@ -16,7 +16,6 @@ fn rebuild_leaves_only_absent_or_abandoned_members_behind() {
         survey.unreachable.push(Unreachable {
             id: SourceId::Member("b".to_owned(), Slot::Current),
             reason: "the reason".to_owned(),
-            is_older_release: false,
         });
         assert_eq!(diagnose(&survey).unwrap().cause, cause);
 

@@ -79,7 +79,7 @@ pub enum Response {
     Admitted(Box<Configuration>),
 }
 
-/// What the operator's tool sends along with an instruction. Release 0.2.2 ignores it.
+/// What the operator's tool sends along with an instruction.
 #[derive(Clone, Default, PartialEq, Eq, derive_more::Debug)]
 pub struct Attachment {
     /// For a fence: the [request](super::Coordinator::request) to record.

@@ -81,11 +81,6 @@ impl SnapshotFile {
         self.layers.iter().fold(self.own.checksum(), add)
     }
 
-    /// True if a chunk is empty, as the one at the end of each layer of changes is.
-    pub(super) fn has_empty_chunk(&self) -> bool {
-        self.readers().any(CheckpointReader::has_empty_chunk)
-    }
-
     pub(super) fn chunk(&self, number: u32) -> Result<Bytes, CheckpointError> {
         self.locate(number).and_then(|(file, number)| file.chunk(number))
     }

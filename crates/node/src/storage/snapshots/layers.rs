@@ -18,7 +18,7 @@ use crate::storage::StorageError;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Layer {
     pub(super) number: u64,
-    /// The machine's [mark](crate::Machine::change_mark) for the state in this layer and the older ones.
+    /// The machine's [mark](crate::contract::Machine::change_mark) for the state in this layer and the older ones.
     pub(crate) mark: u64,
     pub(super) bytes: u64,
     pub(super) chunks: u32,

@@ -18,7 +18,7 @@ use quorate_segments::{Hold, Load, OnDamage, Options, Position, SegmentList, Seg
 use super::{Chunks, Claim, DIR, SnapshotFile, SnapshotWriter, Snapshots, error_of, layers, name_of};
 use crate::codec::DecodeError;
 use crate::storage::StorageError;
-use crate::storage::records::{self, Export, RecordStore};
+use crate::storage::records::{self, RecordStore};
 use crate::tuning::{CHUNK_BYTES, Space, garbage_worth_a_snapshot};
 
 /// A snapshot from which a machine is about to be restored.
@@ -140,12 +140,7 @@ impl Snapshots {
     }
 
     /// Opens the directory of segments, with an empty engine.
-    pub(crate) fn open_records(
-        &self,
-        options: Options,
-        export: Export,
-        change_mark: Option<u64>,
-    ) -> Result<Arc<RecordStore>, StorageError> {
+    pub(crate) fn open_records(&self, options: Options) -> Result<Arc<RecordStore>, StorageError> {
         let disk = &self.shared.disk;
         // A process that was killed may have left a name that is not durable. A power failure would bring back the
         // snapshot that it replaced, whose files are about to be removed.
@@ -155,7 +150,7 @@ impl Snapshots {
         // A snapshot without a readable list is of no use. If the node needs it, restoring reports the damage.
         let hold = |id| Some((id, store.hold(&self.list(id).ok()??)));
         let holds = self.ids()?.into_iter().filter_map(hold).collect();
-        let records = RecordStore::new(store, export, change_mark, holds, self.open_layers()?)?;
+        let records = RecordStore::new(store, holds, self.open_layers()?)?;
         *self.shared.records.lock() = Some(Arc::clone(&records));
         Ok(records)
     }

@@ -11,7 +11,7 @@ use quorate_raft::{EntryId, Index, SnapshotMeta};
 use quorate_segments::{OnDamage, Packed, Position, Receiver, SegmentList, Segments, SegmentsError};
 
 use super::listed::{machine_chunks, read_list};
-use super::{Chunks, Outgoing, Pin, SnapshotWriter, Snapshots};
+use super::{Outgoing, Pin, SnapshotWriter, Snapshots};
 use crate::codec::Fetch;
 use crate::storage::{RecordStore, StorageError};
 
@@ -78,16 +78,10 @@ impl Snapshots {
 }
 
 impl Outgoing {
-    /// True if the chunks alone are not the state. The receiver needs [`Self::answer`] or [`Self::export`].
+    /// True if the chunks alone are not the state. The receiver needs [`Self::answer`].
     #[must_use]
     pub fn is_listed(&self) -> bool {
         self.segments.is_some()
-    }
-
-    /// True if some chunks are [changes](crate::Machine::begin_changes), which members of older releases cannot restore.
-    pub(crate) fn has_changes(&self) -> bool {
-        let records = self.pin.snapshots.records();
-        records.is_some_and(|records| records.can_save_changes) && self.reader.has_empty_chunk()
     }
 
     /// The records of the snapshot, if its chunks alone are not the state.
@@ -102,11 +96,12 @@ impl Outgoing {
         self.reader.checksum()
     }
 
-    /// Answers [`Incoming::wanted`] with about `budget` bytes.
+    /// Answers [`Incoming::wanted`] with about `budget` bytes. A record that no member has is sent as lost, and `lost`
+    /// counts such records over the whole transfer.
     ///
     /// # Errors
-    /// If the snapshot is damaged, and no other member has the damaged record.
-    pub fn answer(&self, fetch: &Fetch, budget: usize) -> io::Result<Vec<Bytes>> {
+    /// If the snapshot is damaged in a way that a new one is not.
+    pub fn answer(&self, fetch: &Fetch, budget: usize, lost: &mut usize) -> io::Result<Vec<Bytes>> {
         let segments = self.listed()?;
         match fetch {
             Fetch::Chunks { first } => {
@@ -126,7 +121,9 @@ impl Outgoing {
                 Ok(parts)
             }
             Fetch::Records(gap) => {
-                let packed = segments.packed(*gap, budget).map_err(io::Error::other)?;
+                let packed = segments
+                    .packed_despite_losses(*gap, budget, lost)
+                    .map_err(io::Error::other)?;
                 Ok(vec![packed.dictionary, packed.records])
             }
             Fetch::Copies(positions) => Ok(segments.copies(positions, budget)),
@@ -175,54 +172,6 @@ impl Outgoing {
             Some(number) => Some(self.chunk(number).map(|chunk| vec![chunk])),
             None => records.next(),
         })
-    }
-
-    /// As [`Self::answer`], for a receiver that takes lost records. `lost` counts them over the whole transfer.
-    ///
-    /// # Errors
-    /// If the snapshot is damaged in a way that a new one is not.
-    pub fn answer_despite_losses(
-        &self,
-        fetch: &Fetch,
-        budget: usize,
-        lost: &mut usize,
-    ) -> io::Result<Vec<Bytes>> {
-        let Fetch::Records(gap) = fetch else {
-            return self.answer(fetch, budget);
-        };
-        let packed = self
-            .listed()?
-            .packed_despite_losses(*gap, budget, lost)
-            .map_err(io::Error::other)?;
-        Ok(vec![packed.dictionary, packed.records])
-    }
-
-    /// True if a new snapshot may be readable where this one is not. It cannot help if only records are damaged.
-    #[must_use]
-    pub fn is_worth_replacing(&self) -> bool {
-        let records = self.pin.snapshots.records();
-        records.is_none_or(|records| records.segments().usage().damaged_records == 0)
-            || self.reader.verify().is_err()
-    }
-
-    /// Gives `out` the chunks of a snapshot that needs no list: see [`Machine::export`](crate::Machine::export).
-    ///
-    /// # Errors
-    /// If the snapshot is damaged, the machine cannot export, or `out` fails.
-    pub fn export(&self, out: &mut dyn FnMut(Bytes) -> io::Result<()>) -> io::Result<()> {
-        let records = self.pin.snapshots.records().ok_or(io::ErrorKind::Unsupported)?;
-        // A view of its own, because the machine may change it.
-        let list = read_list(self.pin.id, &self.reader).map_err(io::Error::other)?;
-        let segments = records
-            .store()
-            .view(list.as_ref(), OnDamage::Repair)
-            .map_err(io::Error::other)?;
-        let mut chunks = Chunks {
-            reader: Arc::clone(&self.reader),
-            next: 0,
-            end: self.chunks,
-        };
-        (records.export)(segments, &mut chunks, out)
     }
 
     fn listed(&self) -> io::Result<&Segments> {

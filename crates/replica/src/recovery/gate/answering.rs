@@ -19,12 +19,12 @@ use tokio::time::timeout;
 
 use super::node::Access;
 use super::{Gate, Role};
-use crate::codec::{DecodeError, Frame};
 use crate::recovery::voucher::{self, INSTRUCTION};
 use crate::recovery::{Activity, CALL_TIMEOUT, Instruction, MemberReport};
 use crate::storage::StorageError;
 use crate::tls::Security;
 use crate::transport::recovery::{CallError, call};
+use quorate_node::codec::{DecodeError, Frame};
 
 /// The reason why a request is refused.
 #[derive(Debug, thiserror::Error)]

@@ -19,8 +19,8 @@ pub(crate) struct LastMatch {
 
 impl Replication<'_> {
     /// Copies the users if they may have changed. The first call in each epoch always reads them, so a cutover does not
-    /// rely on the markers. `check_fence` is awaited before anything is written.
-    pub(crate) async fn copy_users(&self, check_fence: impl Future<Output = Result<()>>) -> Result<()> {
+    /// rely on the markers.
+    pub(crate) async fn copy_users(&self) -> Result<()> {
         if self.is_loading.get() || self.users_still_match().await? {
             return Ok(());
         }
@@ -28,9 +28,7 @@ impl Replication<'_> {
         let (source, replica) = self.source_and_replica();
         let wanted = self.read_users(source).await?;
         let found = self.read_users(replica).await?;
-        // The replica may have been unfenced by force while the snapshots were read.
-        check_fence.await?;
-        let goal = self.goal(&wanted, &found).await?;
+        let goal = self.goal(&wanted, &found);
         if !found.changes(&goal).is_empty() {
             return self.change_users(&found, &goal).await;
         }
@@ -71,18 +69,15 @@ impl Replication<'_> {
         Ok(())
     }
 
-    /// Reads the users with their password hashes. A rollback with proxies must not depend on space for a snapshot, so
+    /// Reads the users with their password hashes. A rollback must not depend on space for a snapshot, so
     /// the hashes of an etcd replica may be missing. They then count as different, and are written again.
     async fn read_users(&self, cluster: &Cluster) -> Result<Users> {
-        let is_hosted = self.fence_owner.is_none();
-        if is_hosted && cluster.side == Side::New {
+        if cluster.side == Side::New {
             return cluster.users_of_host().await;
         }
         match self.pair.users_with_passwords(cluster).await {
-            Err(Error::Failed(reason)) if is_hosted && self.source == Side::New => {
-                self.pair.warn(&format!(
-                    "replicating passwords to etcd without verifying them: {reason}"
-                ));
+            Err(Error::Failed(reason)) if self.source == Side::New => {
+                tracing::warn!("replicating passwords to etcd without verifying them: {reason}");
                 cluster.users().await
             }
             outcome => outcome,
@@ -105,28 +100,14 @@ impl Replication<'_> {
     }
 
     /// Returns the users that the replica should have, and publishes a warning about what it cannot import.
-    async fn goal(&self, wanted: &Users, found: &Users) -> Result<Users> {
-        let (_, replica) = self.source_and_replica();
-        wanted.check_names()?;
-        let wanted = wanted.without_missing_roles();
-        let mut goal = match self.fence_owner {
-            Some(id) if replica.is_etcd().await? => wanted.closed(id),
-            Some(_) | None => wanted.clone(),
-        };
+    fn goal(&self, wanted: &Users, found: &Users) -> Users {
+        let mut goal = wanted.without_missing_roles();
         let mut warning = None;
         if found.revision.is_none() {
-            let enables_authentication = wanted.is_enabled && !found.opened().is_enabled;
-            if enables_authentication && self.fence_owner.is_some() {
-                return Err(Error::Failed(
-                    "cannot replicate users to etcd 3.4, which cannot import password hashes; disable \
-                     authentication on the new cluster, or upgrade etcd"
-                        .to_owned(),
-                ));
-            }
             warning = omit_passwords(&mut goal, found);
         }
         self.progress.borrow_mut().warning = warning;
-        Ok(goal)
+        goal
     }
 
     async fn change_users(&self, found: &Users, goal: &Users) -> Result<()> {
@@ -157,10 +138,7 @@ impl Replication<'_> {
             changes = found.revocations_before_regrant(goal);
         }
         changes.extend(found.changes(goal));
-        self.pair.info(&format!(
-            "replicating {} user and role changes to {replica}",
-            changes.len()
-        ));
+        tracing::info!("replicating {} user and role changes to {replica}", changes.len());
         replica.apply(self.epoch(), None, &changes).await?;
 
         // Quorate stores every hash, but etcd may not.
@@ -211,7 +189,7 @@ fn omit_passwords(goal: &mut Users, found: &Users) -> Option<String> {
         )
     });
     // Enabling authentication without the passwords would lock everybody out.
-    let enables_authentication = goal.opened().is_enabled && !found.is_enabled;
+    let enables_authentication = goal.is_enabled && !found.is_enabled;
     if enables_authentication && let Some(warning) = &mut warning {
         goal.is_enabled = false;
         warning.push_str(", and then enable authentication, which is still disabled in etcd");

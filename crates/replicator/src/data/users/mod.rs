@@ -1,14 +1,10 @@
 //! Users and roles. They cause no events, so both clusters are read, and the replica receives the difference.
-//!
-//! Without proxies, they also fence etcd, which has no other way to reject clients but accept the replicator: see
-//! [`Users::closed`].
 
 mod copy;
 mod read;
 
 pub(super) use copy::LastMatch;
 
-use crate::error::{Error, Result};
 use quorate_kv::{
     Access, AuthCommand, AuthSwitch, BackupHead, Command, KeyRange, PasswordHash, Permission, RoleName,
     UserName,
@@ -60,65 +56,6 @@ impl Users {
         let has_removals = !earlier.removals(self).is_empty();
         let least_requests = earlier.additions(self).len() + usize::from(has_removals);
         now.checked_sub(before) == Some(least_requests as u64)
-    }
-
-    /// The same users in an etcd that only those with the role root can use. Each other role of a user is replaced by
-    /// an empty one that has its name, so that [`Self::opened`] needs nothing else. One more role names the partner.
-    pub(crate) fn closed(&self, partner_id: u64) -> Users {
-        let mut closed = self.opened();
-        closed.roles.entry(partner_role(partner_id)).or_default();
-        closed.roles.entry(FOLLOWER.to_owned()).or_default();
-        for roles in closed.users.values_mut().filter(|roles| !roles.contains(ROOT)) {
-            *roles = roles.iter().map(|role| format!("{SUSPENDED}{role}")).collect();
-            closed
-                .roles
-                .extend(roles.iter().map(|role| (role.clone(), BTreeMap::new())));
-        }
-        if !std::mem::replace(&mut closed.is_enabled, true) {
-            // etcd needs a user root to turn authentication on. The role `FOLLOWER` marks the users that are added here.
-            for user in [ROOT, FOLLOWER] {
-                let roles = closed
-                    .users
-                    .entry(user.to_owned())
-                    .or_insert([FOLLOWER.to_owned()].into());
-                roles.insert(ROOT.to_owned());
-            }
-        }
-        closed
-    }
-
-    pub(crate) fn is_closed_for_another(&self, partner_id: u64) -> bool {
-        let is_other = |role: &String| role.starts_with(FOLLOWER) && *role != partner_role(partner_id);
-        self.roles.keys().filter(|role| *role != FOLLOWER).any(is_other)
-    }
-
-    /// Undoes [`Self::closed`], also where it or its undoing was interrupted.
-    pub(crate) fn opened(&self) -> Users {
-        let mut opened = self.clone();
-        opened.is_enabled &= opened.users.remove(FOLLOWER).is_none();
-        opened.users.retain(|_, roles| !roles.contains(FOLLOWER));
-        opened
-            .roles
-            .retain(|role, _| !role.starts_with(FOLLOWER) && !role.starts_with(SUSPENDED));
-        for roles in opened.users.values_mut() {
-            *roles = roles
-                .iter()
-                .map(|role| role.trim_start_matches(SUSPENDED).to_owned())
-                .filter(|role| !role.is_empty())
-                .collect();
-        }
-        opened
-    }
-
-    /// Refuses a source with a name that [`Self::opened`] would remove.
-    pub(crate) fn check_names(&self) -> Result<()> {
-        if *self == self.opened() {
-            return Ok(());
-        }
-        Err(Error::blocked(&format!(
-            "the user name {FOLLOWER} and the role names {FOLLOWER}* and {SUSPENDED}* are reserved for \
-             live migration; delete any such users and roles from the writable cluster"
-        )))
     }
 
     /// Returns the commands that turn these users into `goal`. Additions come first, so that root keeps its access.
@@ -256,10 +193,6 @@ impl Users {
     }
 }
 
-fn partner_role(id: u64) -> String {
-    format!("{FOLLOWER}:{id:x}")
-}
-
 fn only_in<'a, T>(
     one: &'a BTreeMap<String, T>,
     other: &BTreeMap<String, T>,
@@ -289,9 +222,6 @@ fn role_name(name: &str) -> RoleName {
     RoleName::parse(name).expect("no name is empty")
 }
 
-/// The role that marks a fenced etcd. If that had no authentication, it is also the replicator's user and password.
-pub(crate) const FOLLOWER: &str = "quorate-follower";
-const SUSPENDED: &str = "quorate-suspended:";
 const ROOT: &str = "root";
 
 #[cfg(test)]

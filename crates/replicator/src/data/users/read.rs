@@ -1,6 +1,6 @@
 //! Reads a cluster's users. In etcd each such read is a proposal, and only a snapshot has the password hashes.
 
-use super::{FOLLOWER, SUSPENDED, Users, effective_permissions};
+use super::{Users, effective_permissions};
 use crate::cluster::Version;
 use crate::{Cluster, Error, Pair, Result};
 use prost::Message;
@@ -31,7 +31,7 @@ impl Pair {
     /// Reads the users with their password hashes. It takes a snapshot only if a password may have changed.
     pub(super) async fn users_with_passwords(&self, cluster: &Cluster) -> Result<Users> {
         let mut read = cluster.users().await?;
-        let names = Vec::from_iter(read.opened().users.into_keys());
+        let names = Vec::from_iter(read.users.keys().cloned());
         if names.iter().any(|name| !read.hashes.contains_key(name)) {
             let hashes = self
                 .fetch_snapshot(cluster, |store, stream| store.password_hashes(stream))
@@ -94,9 +94,9 @@ impl Cluster {
             .take_if(|known| known.revision.is_none());
     }
 
-    /// Returns true if this etcd has the users of [`Users::closed`].
-    pub(crate) async fn has_closed_users(&self) -> Result<bool> {
-        let has_marker_role = self.roles().await?.iter().any(|role| role == FOLLOWER);
+    /// Returns true if `quorate ctl follow` of an earlier release has fenced this etcd by suspending its users.
+    pub(crate) async fn has_suspended_users(&self) -> Result<bool> {
+        let has_marker_role = self.roles().await?.iter().any(|role| role == "quorate-follower");
         Ok(has_marker_role && self.auth_status().await?.is_enabled)
     }
 
@@ -156,7 +156,7 @@ impl Cluster {
     async fn checks_logins(&self) -> Result<bool> {
         let connection = self.connection().await?;
         let request = AuthenticateRequest {
-            name: SUSPENDED.to_owned(),
+            name: "quorate-probe".to_owned(),
             password: String::new(),
         };
         // The expected rejections are handled here, so that they do not invalidate the connection's own token.

@@ -5,7 +5,8 @@
 //! member and every later leader has it, and earlier releases skip it.
 
 use prost::Message;
-use quorate::{MemberContext, MemberInfo};
+use quorate::MemberContext;
+use quorate::members::MemberInfo;
 
 #[derive(Clone, PartialEq, Message)]
 struct Mark {

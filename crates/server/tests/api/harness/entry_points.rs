@@ -113,7 +113,7 @@ impl Deployment {
         };
         let members = parse_members(&fs::read_to_string(self.path("members")).unwrap()).unwrap();
         let file = ClusterFile::new(settings, members, ClusterSecret::generate().unwrap());
-        quorate_tls::replace_private_file(&self.path(FILE_NAME), &file.to_text()).unwrap();
+        quorate_tls::replace_private_file(&self.path(FILE_NAME), file.to_text()).unwrap();
     }
 
     /// Restores the stopped directory `from` as the data of the first member, in a new cluster.
@@ -190,7 +190,9 @@ impl Deployment {
             let has_tls = self.entry_point == EntryPoint::ClusterFile;
             let credentials =
                 PeerCredentials::from(has_tls.then(|| PeerTls::from_secret(self.path(FILE_NAME))));
-            tokio::task::spawn_blocking(move || credentials.inquire(&asked, &address))
+            let dialer =
+                quorate::PeerDialer::open(&credentials, quorate::config::Plaintext::Refused).unwrap();
+            tokio::task::spawn_blocking(move || dialer.inquire(&asked, &address))
                 .await
                 .unwrap()
         })

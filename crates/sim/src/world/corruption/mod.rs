@@ -68,9 +68,8 @@ impl Corruption {
         error: &TransferError,
         cause: &io::Error,
     ) {
-        let is_too_new = cause.kind() == io::ErrorKind::Unsupported;
         assert!(
-            self.may_have_damage(node) || is_pruned(cause) || is_too_new,
+            self.may_have_damage(node) || is_pruned(cause),
             "{node} failed to send its snapshot although no corruption was injected: {error}"
         );
         env.note(format!("{node} failed to send its snapshot: {error}"));

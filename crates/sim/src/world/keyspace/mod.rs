@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_kv::{LeaseCheckpoint, Proposal};
-use quorate_node::Sessions;
+use quorate_node::application::sessions::Sessions;
 use quorate_node::driver::DriverInput;
 use quorate_node::unanimity::ClusterView;
 use quorate_raft::NodeId;

@@ -105,11 +105,6 @@ impl ManagedConvergence {
         self.intact = None;
     }
 
-    /// True if a leader has been seen, but not within the time that an election takes.
-    pub(super) fn is_leader_overdue(&self, env: &Environment) -> bool {
-        self.led.is_some_and(|led| env.now().since(led) > ELECTION)
-    }
-
     /// Records that the listed members are in place since the change at `index`.
     /// Returns the time at which that was first seen, once it is long enough ago.
     pub(super) fn note_healed(&mut self, env: &Environment, index: Index) -> Option<Time> {

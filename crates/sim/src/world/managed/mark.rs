@@ -37,7 +37,7 @@ marks! {
     Retired "retired" "A handshake showed that a directory was an old copy.";
     LaterMembers "later-members" "A member let in a node that had joined after the end of its log.";
     Halted "halted" "A member reported that its cluster could not go on.";
-    WitnessAhead "witness-ahead" "A survivor was named because only a witness had the newest entries.";
+    WitnessAhead "witness-ahead" "The cluster was rebuilt because only a witness had the newest entries.";
     Recovered "recovered" "A survivor began a new cluster.";
     Healed "healed" "The run ended with the wanted members.";
     Waiting "waiting" "The run ended with processes that rightly waited for a backup.";
@@ -50,9 +50,8 @@ marks! {
     HalfFull "half-full" "A damaged directory left little room on its disk.";
     RoomMade "room-made" "Old data was deleted early, because two other voters had it.";
     RepairedFromOldData "repaired-from-old-data" "A member got a snapshot that lacked records, and took them from its old data.";
-    RashLine "rash-line" "The person named a survivor while the others were only switched off.";
     SurvivorMet "survivor-met" "A member without a leader stopped, because a survivor of its cluster refused it.";
-    RecoveryDropped "recovery-dropped" "A recovery or a restore failed, or its result was not used.";
+    RecoveryDropped "recovery-dropped" "A restore failed, or its result was not used.";
     BackupUnread "backup-unread" "Empty processes waited because the backup could not be read.";
     BackupKept "backup-kept" "Empty processes waited because the backup had data that they must not restore.";
     ListMistyped "list-mistyped" "The person wrote a wrong list, and corrected it later.";
@@ -61,8 +60,10 @@ marks! {
     Interleaved "interleaved" "A loop of the backup made a step between two calls of another.";
     Expired "expired" "A cluster deleted an object of its own.";
     LineageTakenOver "lineage-taken-over" "A successor closed the lineage of another cluster.";
+    LeaseSkipped "lease-skipped" "It did so before the lease had expired, because the other cluster had no quorum.";
     BucketEmptied "bucket-emptied" "All objects were deleted.";
     BucketSwapped "bucket-swapped" "The URL led to another backup location for a while.";
+    BucketMoved "bucket-moved" "The operator copied the backup, and changed its URL to the copy.";
     BucketRenewed "bucket-renewed" "Health asked for another folder, and the person gave one.";
     ObjectHarmed "object-harmed" "An object was deleted or damaged.";
     ClockSet "clock-set" "The clock of a host was wrong for a while.";

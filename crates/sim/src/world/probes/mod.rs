@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_node::apply::Reading;
+use quorate_node::contract::Machine;
 use quorate_node::driver::DriverInput;
 use quorate_node::health::Verdict;
-use quorate_node::machine::Machine;
 use quorate_raft::{Consistency, NodeId};
 
 use super::cluster::Cluster;

@@ -4,8 +4,8 @@
 //! Each member's alarm is a register, in which an odd value means that it is raised. A member that sees any alarm
 //! refuses the probes' writes.
 
+use quorate_node::contract::Machine;
 use quorate_node::driver::DriverInput;
-use quorate_node::machine::Machine;
 use quorate_raft::NodeId;
 
 use crate::clients::Proposal;

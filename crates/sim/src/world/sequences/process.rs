@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use quorate_node::sessions::Sessions;
+use quorate_node::application::sessions::Sessions;
 use quorate_node::storage::{Opened, Snapshots, Storage};
 use quorate_raft::{Event, MemberKind, NodeId};
 

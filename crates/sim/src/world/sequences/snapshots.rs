@@ -184,9 +184,7 @@ impl World {
         {
             Dialed::TransferEnded => Ok(()),
             Dialed::Unreachable => self.stream_broke(id, None),
-            Dialed::Connected { pipe, version } => {
-                self.step_sender(pipe, |sender, _, out| sender.offer(version, out))
-            }
+            Dialed::Connected(pipe) => self.step_sender(pipe, |sender, _, out| sender.offer(out)),
         }
     }
 
@@ -235,11 +233,6 @@ impl World {
         );
         match sent {
             Ok(Sent::Waiting) => Ok(()),
-            Ok(Sent::Prepared) => {
-                self.transfers
-                    .close_stream(&mut self.env, &mut self.cluster, pipe);
-                self.dial(id)
-            }
             Ok(Sent::Delivered) => {
                 self.transfers
                     .close_stream(&mut self.env, &mut self.cluster, pipe);
@@ -335,14 +328,11 @@ impl World {
 
     /// Checks that a sender that cannot read its snapshot has reason to, and tells its applier.
     fn cannot_send(&mut self, node: NodeId, id: EntryId, error: &TransferError) -> Result<(), Violation> {
-        let (TransferError::Damaged(cause) | TransferError::Unsendable(cause)) = error else {
+        let TransferError::Damaged(cause) = error else {
             return Ok(());
         };
         self.corruption
             .check_unsendable(&mut self.env, node, error, cause);
-        if matches!(error, TransferError::Damaged(_)) {
-            self.snapshot_damaged(node, id)?;
-        }
-        Ok(())
+        self.snapshot_damaged(node, id)
     }
 }

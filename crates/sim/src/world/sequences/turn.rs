@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use quorate_node::contract::Machine;
 use quorate_node::driver::DriverInput;
 use quorate_node::health::space_alarm::AlarmDecision;
 use quorate_node::health::{TICK, Verdict, space_alarm};
-use quorate_node::machine::Machine;
 use quorate_raft::{Event, NodeId, RoleKind, Status, Transferee};
 
 use crate::digest::Digest;

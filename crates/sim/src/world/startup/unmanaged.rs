@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_node::codec::frame::{OLDEST_VERSION, VERSION};
 use quorate_node::codec::{Inquiry, Introduction};
 use quorate_node::recovery::{Data, LogSummary, Source, SourceId};
 use quorate_node::roster::Roster;
@@ -295,8 +294,6 @@ fn introduce(cluster: &mut Cluster, peer: NodeId, address: &str) -> Introduction
     let status = process.driver.status();
     process.admission.note_status(&status);
     let inquiry = Inquiry {
-        version: VERSION,
-        oldest_version: OLDEST_VERSION,
         address: address.to_owned(),
         rival: None,
         claimants: Vec::new(),

@@ -71,14 +71,11 @@ impl<A: Application> Supervisor<A> {
         let peers = || members.iter().copied().filter(|member| *member != tick.node);
         let differs = |it: &Program| {
             Program {
-                can_rewind: true,
                 can_cancel: true,
                 ..*it
             } != program
         };
         let is_other = |member: &NodeId| tick.programs.get(member).is_some_and(differs);
-        let can_rewind = |member: &NodeId| tick.programs.get(member).is_some_and(|it| it.can_rewind);
-        upgrade.without_rewind = peers().filter(|member| !can_rewind(member)).collect();
         upgrade.others = peers().filter(is_other).collect();
         upgrade.unheard = peers()
             .filter(|member| !tick.programs.contains_key(member))

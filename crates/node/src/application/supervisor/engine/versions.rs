@@ -102,7 +102,6 @@ impl<A: Application> Supervisor<A> {
             state: hash_bytes(&encoded_state),
             version: self.effects.version,
             commands: hash_bytes(&encoded),
-            can_rewind: true,
             can_cancel: true,
         };
         self.recorded = Some(Recorded {

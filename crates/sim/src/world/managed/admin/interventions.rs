@@ -1,12 +1,12 @@
 //! The operator's view of the cluster, and the interventions that follow from it.
 //!
-//! The operator does only what the logs ask for: name a survivor after quorum loss, revert an incorrect `recover` line
-//! or members file, and choose one of two clusters.
+//! The operator does only what the logs ask for: rebuild the cluster after quorum loss, revert an incorrect members
+//! file, and choose one of two clusters.
 
 use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::managed::{Blocker, Next, Recovery, Wait};
+use quorate_node::managed::{Blocker, Wait};
 use quorate_raft::{EntryId, MemberKind, RoleKind, Status};
 
 use super::{Admin, Askers};
@@ -15,7 +15,7 @@ use crate::world::environment::Environment;
 use crate::world::managed::checker::ManagedChecker;
 use crate::world::managed::hosts::Hosts;
 use crate::world::managed::hosts::volume::{Condition, Data};
-use crate::world::managed::{HealingMark, letter, name_in, name_of};
+use crate::world::managed::{HealingMark, name_in, name_of};
 
 impl Admin {
     /// Lets each name lead to one process at all hosts: to the one that votes, or else to that with the newer log.
@@ -85,19 +85,8 @@ impl Admin {
                 .flat_map(|host| hosts.host(host).volume.all())
                 .any(|data| data.cluster == *cluster_id)
         };
-        // The members of a cluster give it up while their line's survivor runs in another one.
-        let line = self.recovery.as_ref();
-        let is_ended = |cluster_id: ClusterId| {
-            let survivor = line.filter(|it| it.cluster == cluster_id).map(|it| &*it.survivor);
-            let is_named = |host: usize| Some(letter(hosts.host(host).name)) == survivor;
-            let is_beyond = |host: usize| cluster.cluster_of(host).is_some_and(|it| it != cluster_id);
-            self.listed_hosts(hosts)
-                .any(|host| is_named(host) && is_beyond(host))
-        };
         clusters()
-            .rfind(|cluster_id| {
-                hosts.can_go_on(env, cluster, *cluster_id, |_| true) && !is_ended(*cluster_id)
-            })
+            .rfind(|cluster_id| hosts.can_go_on(env, cluster, *cluster_id, |_| true))
             .or(clusters().rfind(has_data))
     }
 
@@ -120,86 +109,25 @@ impl Admin {
             .max()
     }
 
-    /// True if the survivor in a line is making a new cluster, or runs with the log that the line names.
-    fn is_at_work(&self, cluster: &Cluster, hosts: &Hosts, line: &Recovery) -> bool {
-        let is_ready = |host: usize| {
-            cluster
-                .node(host)
-                .is_some_and(|node| node.view().last == line.last)
-        };
-        let mut named = self
-            .listed_hosts(hosts)
-            .filter(|host| hosts.host(*host).name == name_in(&line.survivor));
-        line.last != EntryId::ZERO
-            && named.any(|host| is_ready(host) || matches!(hosts.host(host).next, Some(Next::Recover(_))))
-    }
-
-    /// Copies the line from the log of the survivor into the list, if the cluster cannot go on. True if the list
-    /// changes.
-    pub(in crate::world::managed) fn consider_recovery(
-        &mut self,
-        env: &mut Environment,
+    /// The survivor of a cluster that cannot continue, once it has logged that.
+    pub(in crate::world::managed) fn halted_survivor(
+        &self,
+        env: &Environment,
         cluster: &Cluster,
         hosts: &Hosts,
         checker: &ManagedChecker,
-    ) -> bool {
+    ) -> Option<usize> {
         let is_lost = |cluster_id: &ClusterId| {
             !hosts.can_go_on(env, cluster, *cluster_id, |_| true)
                 && self.subject_leader(env, cluster, hosts, checker).is_none()
         };
-        let lost = self.subject(env, cluster, hosts, checker).filter(is_lost);
-        let Some(cluster_id) = lost else {
-            return false;
-        };
-        let Some((last, host)) = self.survivor(cluster, hosts, cluster_id) else {
-            return false;
-        };
-        let own = hosts.host(host);
-        let are_over = env.are_faults_over();
-        // While lists are late, names divided and disks away, a second line or a twin could make a second survivor.
-        let named = self.recovery.as_ref().filter(|named| named.cluster == cluster_id);
+        let lost = self.subject(env, cluster, hosts, checker).filter(is_lost)?;
+        let (last, host) = self.survivor(cluster, hosts, lost)?;
+        // While disks are away or the name leads to two hosts, the old cluster may come back beside the new one.
         let is_away = hosts.hosts().any(|it| hosts.host(it).unmounted.is_some());
-        let is_rash = !are_over && (named.is_some() || is_away || self.twins.contains_key(&own.name));
+        let is_rash = !env.are_faults_over() && (is_away || self.twins.contains_key(&hosts.host(host).name));
         let has_logged = hosts.peers(host).is_some_and(|it| it.halted_at == Some(last));
-        if is_rash || !has_logged || named.is_some_and(|line| self.is_at_work(cluster, hosts, line)) {
-            return false;
-        }
-        let line = Recovery::new(letter(own.name), cluster_id, last);
-        let has_quorum = |data: &Data| data.members.has_quorum(|node| checker.runs(cluster, node));
-        if hosts.data(host).is_some_and(has_quorum) {
-            env.reach_healing(HealingMark::WitnessAhead);
-        }
-        self.recovery = Some(line);
-        let spread = if are_over {
-            Duration::ZERO
-        } else {
-            env.profile().strike_lasts
-        };
-        self.publish(env, hosts, spread);
-        true
-    }
-
-    /// Deletes a line whose survivor has lost its data, and for which the others wait. True if there was one.
-    pub(in crate::world::managed) fn take_back_line(
-        &mut self,
-        env: &mut Environment,
-        hosts: &Hosts,
-        subject: Option<ClusterId>,
-    ) -> bool {
-        let is_held = |host: usize| matches!(hosts.blocker(host), Some(Blocker::RecoveryLine(_)));
-        let named = self.recovery.as_ref();
-        let line = named.filter(|line| Some(line.cluster) == subject);
-        let is_survivor = |host: usize, line: &Recovery| {
-            let is_usable = |data: &Data| data.cluster == line.cluster && data.condition < Condition::Refused;
-            hosts.host(host).name == name_in(&line.survivor) && hosts.data(host).is_some_and(is_usable)
-        };
-        let is_vain = line.is_some_and(|line| !self.listed_hosts(hosts).any(|host| is_survivor(host, line)))
-            && hosts.hosts().any(is_held);
-        if is_vain {
-            self.recovery = None;
-            self.publish(env, hosts, Duration::ZERO);
-        }
-        is_vain
+        (has_logged && !is_rash).then_some(host)
     }
 
     /// Lists the members of a cluster again if the list leads to none of them: joiners ask only listed addresses.
@@ -256,11 +184,9 @@ impl Admin {
     /// The hosts with data of another cluster than `chosen`. It is empty until some process reports the conflict.
     pub(in crate::world::managed) fn hosts_of_other_clusters(
         &self,
-        cluster: &Cluster,
         hosts: &Hosts,
         chosen: ClusterId,
     ) -> Vec<usize> {
-        let recovered = self.list().recovery().map(|line| line.cluster);
         let reports = |host: usize| {
             let peers = hosts.peers(host);
             peers.is_some_and(|it| it.reports_other_cluster)
@@ -268,11 +194,7 @@ impl Admin {
         };
         let is_other = |host: &usize| {
             let newest = hosts.host(*host).volume.all().next_back();
-            let goes_on = cluster
-                .node(*host)
-                .is_some_and(|node| node.view().leader.is_some())
-                || reports(*host);
-            newest.is_some_and(|data| data.cluster != chosen && (Some(data.cluster) != recovered || goes_on))
+            newest.is_some_and(|data| data.cluster != chosen)
         };
         let is_reported = hosts.hosts().any(reports);
         Vec::from_iter(hosts.hosts().filter(|host| is_reported && is_other(host)))

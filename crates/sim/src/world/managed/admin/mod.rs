@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_node::managed::{Recovery, Wanted};
+use quorate_node::managed::Wanted;
 
 use super::backup::ContinuousBackup;
 use super::hosts::Hosts;
@@ -32,8 +32,6 @@ pub(in crate::world) struct Admin {
     listed: BTreeSet<usize>,
     /// The names that some correct list has lacked.
     ever_unlisted: BTreeSet<usize>,
-    /// The survivor that the operator has named last.
-    recovery: Option<Recovery>,
     /// True if the address of a process that is down times out, and does not refuse.
     dead_hosts_are_silent: bool,
     /// The twin of each name that has one, and the hosts at which the name leads to it.
@@ -163,9 +161,7 @@ impl Admin {
             };
             format!("{0}={0}:2380{kind}, ", letter(*name))
         };
-        let is_listed = |recovery: &&Recovery| self.listed.contains(&name_in(&recovery.survivor));
-        let recovery = self.recovery.iter().filter(is_listed).map(Recovery::to_string);
-        self.listed.iter().map(line).chain(recovery).collect()
+        self.listed.iter().map(line).collect()
     }
 
     /// Whether the members file declares `name` a witness. Its host can still run on a copy of a full member's data.

@@ -81,7 +81,7 @@ impl ContinuousBackup {
                 drop(store);
                 self.note_harm(
                     env,
-                    HealingMark::BucketSwapped,
+                    HealingMark::BucketMoved,
                     "(the simulated operator pointed the cluster at an outdated copy of the backup)",
                 );
                 self.schedule_relocation(env, Step::CopyAgain, other);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quorate_node::codec::MemberContext;
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::managed::{Backup, Next, Recovery, Site, Wanted};
+use quorate_node::managed::{Backup, Next, Site, Wanted};
 use quorate_node::storage::{Damage, RESTORED};
 use quorate_raft::invariants::View;
 use quorate_raft::{Entry, EntryId, Event, Index, MemberKind, NodeId, Payload};
@@ -46,8 +46,6 @@ pub(in crate::world) struct ManagedChecker {
     used_ids: BTreeSet<NodeId>,
     /// The data that faults have taken away, and when.
     lost: Vec<(Time, Data)>,
-    /// A line that names a survivor although the others can come back.
-    rash_line: Option<Recovery>,
     /// True once a mistake has made two histories that can both go on.
     is_forked: bool,
 
@@ -99,13 +97,6 @@ impl ManagedChecker {
                 hosts.outdate_originals(node);
             }
         }
-    }
-
-    /// Only the line keeps the members of an old cluster from going on beside a rash recovery.
-    pub(super) fn note_list(&mut self, hosts: &Hosts, host: usize) {
-        let rash = self.rash_line.as_ref();
-        let is_old = |line: &Recovery| hosts.data(host).is_none_or(|data| data.cluster == line.cluster);
-        self.is_forked |= rash.is_some_and(is_old) && hosts.host(host).list.recovery() != rash;
     }
 
     /// Notes that a node starts in an empty directory.
@@ -221,7 +212,7 @@ impl ManagedChecker {
 
                 false
             }
-            Next::Bootstrap(_) | Next::Open(_) | Next::Diagnose | Next::Recover(_) | Next::Retry => false,
+            Next::Bootstrap(_) | Next::Open(_) | Next::Diagnose | Next::Retry => false,
         };
         if is_unlisted {
             self.is_forked = true;
@@ -362,9 +353,8 @@ impl ManagedChecker {
         }
         let history = self.of(cluster_id);
         if let Some(other) = self.current.filter(|current| *current != cluster_id) {
-            let is_named = self.rash_line.as_ref().is_some_and(|line| line.cluster == other);
             let is_successor =
-                history.committed.is_empty() && (is_named || !hosts.can_go_on(env, cluster, other, |_| true));
+                history.committed.is_empty() && !hosts.can_go_on(env, cluster, other, |_| true);
             if self.is_forked && !is_successor {
                 env.exempt(Exemption::ForkedCluster);
             }
@@ -489,10 +479,6 @@ impl ManagedChecker {
 
     pub(super) fn note_stale_data_used(&mut self) {
         self.has_forgotten = true;
-    }
-
-    pub(super) fn note_rash_line(&mut self, line: Recovery) {
-        self.rash_line = Some(line);
     }
 
     pub(super) fn note_switchover(&mut self, cluster: ClusterId, site: Site) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_node::managed::{Actions, GiveUpReason, State, Wanted};
+use quorate_node::managed::{Actions, State, Wanted};
 use quorate_node::transfer::{Received, Stream};
 use quorate_raft::{Envelope, Index, Message, NodeId, Status, Target, Term};
 
@@ -45,7 +45,7 @@ impl ManagedChecker {
         status: &Status,
         actions: &Actions,
     ) -> Checked {
-        if actions.give_up != Some(GiveUpReason::Removed) {
+        if !actions.gives_up {
             return Ok(());
         }
         let cluster_id = cluster.server(machine(host)).owner.0;

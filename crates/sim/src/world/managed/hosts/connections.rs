@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::Examination;
-use quorate_node::recovery::SourceId;
 use quorate_node::roster::Roster;
 use quorate_node::storage::AtAddress;
 use quorate_raft::{Configuration, EntryId, Envelope, Message, NodeId, Status};
@@ -27,8 +26,6 @@ pub(in crate::world::managed) struct Peers {
     pub(in crate::world::managed) answered: BTreeMap<NodeId, Time>,
     /// The end of its log when it last reported that the cluster has stopped.
     pub(in crate::world::managed) halted_at: Option<EntryId>,
-    /// The source because of which it ignores a `recover` line.
-    pub(in crate::world::managed) newer_source: Option<SourceId>,
     /// True if its health reports a member of another cluster.
     pub(in crate::world::managed) reports_other_cluster: bool,
     /// The time since which its own log says that it is removed.
@@ -171,7 +168,6 @@ impl Peers {
             links: BTreeMap::new(),
             answered: BTreeMap::new(),
             halted_at: None,
-            newer_source: None,
             reports_other_cluster: false,
             removed_since: None,
             examination: None,

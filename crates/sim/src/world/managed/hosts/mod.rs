@@ -146,7 +146,7 @@ impl Hosts {
     /// The reason for waiting that a process reports in its log and its readiness status.
     pub(super) fn blocker(&self, host: usize) -> Option<Blocker<'_>> {
         let own = self.host(host);
-        own.lifecycle.as_ref()?.blocker(&own.list)
+        own.lifecycle.as_ref()?.blocker()
     }
 
     /// Adds a machine with an empty disk. It is not a part of the world until it is switched on.

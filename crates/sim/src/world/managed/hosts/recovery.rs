@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_node::machine::Machine;
+use quorate_node::contract::Machine;
 use quorate_node::managed::Backup;
 use quorate_node::replay::Replay;
 use quorate_node::storage::ancestry::Ancestry;

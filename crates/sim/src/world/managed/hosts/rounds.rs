@@ -201,7 +201,7 @@ impl Hosts {
                 "is joining cluster {} with {}",
                 assignment.cluster, assignment.members
             ),
-            Next::Open(_) | Next::Diagnose | Next::Recover(_) | Next::Restore | Next::Retry => {
+            Next::Open(_) | Next::Diagnose | Next::Restore | Next::Retry => {
                 format!("selected startup action {next:?}")
             }
         });
@@ -235,7 +235,6 @@ impl Hosts {
             lifecycle.on_examined(examination);
         }
         peers.set_moved(lifecycle.reconciler().expect("the node runs").moved());
-        peers.newer_source.clone_from(&actions.newer_source);
         let is_removed = status.removed && status.role != RoleKind::Leader;
         if is_removed {
             peers.removed_since.get_or_insert(now);

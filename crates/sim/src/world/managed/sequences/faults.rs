@@ -34,8 +34,8 @@ impl World {
     ) -> bool {
         let edits_lists = self.env.scenario() != Scenario::Recovery;
         if edits_lists {
-            self.admin
-                .consider_recovery(&mut self.env, &self.cluster, &self.hosts, &self.checker);
+            let rebuilt = self.rebuild_lost_cluster().map(drop);
+            self.checker.defer(rebuilt);
         }
         let host = host_of(node);
         if self.hosts.host(host).is_copy {
@@ -323,7 +323,6 @@ impl World {
             3..10 => self.mistype(host, lasts, rng),
             10 => self.mount_late(host, lasts),
             12..14 if self.env.seed() % 7 == 3 => self.start_on_copy(host, lasts, rng),
-            11 => self.recover_rashly(host, lasts, rng),
             _ => {}
         }
     }
@@ -471,38 +470,6 @@ impl World {
         );
         self.hosts.host_mut(host).unmounted = Some(own);
         self.env.later(lasts, Event::Undo(host));
-    }
-
-    /// Names a host as the survivor while the others are only switched off. The line stays, and may reach them late.
-    fn recover_rashly(&mut self, host: usize, lasts: Duration, rng: &mut Rng) {
-        let Some(line) = self
-            .admin
-            .add_rash_line(&mut self.env, &self.cluster, &self.hosts, host)
-        else {
-            return;
-        };
-        self.checker.note_rash_line(line);
-
-        let edition = self.admin.edition();
-        let list = self.admin.list();
-        let off = lasts + Duration::from_secs(4);
-        let is_late = rng.below(3) == 0;
-        for other in Vec::from_iter(self.hosts.hosts()) {
-            if other != host && is_late {
-                self.checker.note_list(&self.hosts, other);
-                self.env
-                    .later(2 * off, Event::List(other, edition, Arc::clone(&list)));
-            } else {
-                self.on_list(other, edition, Arc::clone(&list));
-            }
-            if other != host {
-                self.crash(other, off);
-            }
-        }
-        // Only the line stops the others if the survivor is silent when they return.
-        if !is_late && rng.coin() {
-            self.env.later(off, Event::Silence(host, lasts));
-        }
     }
 }
 

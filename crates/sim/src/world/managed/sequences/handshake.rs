@@ -164,6 +164,7 @@ impl World {
             }
             Objection::Need(_)
             | Objection::Misdirected(_)
+            | Objection::TooOld(_)
             | Objection::Origin(_)
             | Objection::Unproven(_)
             | Objection::LostDirectory(_) => {}

@@ -5,6 +5,7 @@ mod faults;
 mod handshake;
 mod participant;
 mod process;
+mod rebuild;
 mod recover;
 mod relatives;
 mod rollback;
@@ -13,7 +14,6 @@ use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::{Backup, Blocker};
-use quorate_node::recovery::{Slot, SourceId};
 use quorate_node::startup::Conflict;
 use quorate_node::storage::SET_ASIDE;
 use quorate_raft::Status;
@@ -23,7 +23,7 @@ use super::admin::manual_changes::draw_manual_change;
 use super::convergence::{AFTERMATH, LIMIT, STEADY, has_listed_data, wanted_members};
 use super::profile::TICK;
 use super::recovery::RecoveryEvent;
-use super::{Checked, Event, HealingMark, Local, letter, machine};
+use super::{Checked, Event, HealingMark, Local, machine};
 use crate::exemption::Exemption;
 use crate::invariant::Violation;
 use crate::liveness::ServiceRule;
@@ -130,7 +130,7 @@ impl World {
             })
         });
         self.review.note_intact(intact);
-        if self.intervene(subject, intact) {
+        if self.intervene(subject, intact)? {
             return self.review.note_intervention(&self.env);
         }
         self.review.check_leader(
@@ -164,37 +164,24 @@ impl World {
     }
 
     /// Lets the operator make the first intervention that applies. Returns true if there was one.
-    fn intervene(&mut self, subject: Option<ClusterId>, intact: Option<ClusterId>) -> bool {
-        let has_stopped = self.review.is_leader_overdue(&self.env)
-            && self
-                .admin
-                .subject_leader(&self.env, &self.cluster, &self.hosts, &self.checker)
-                .is_none();
-        if self.accept_mounted_volumes() || self.give_up_newer_data() || self.clear_other_clusters(subject) {
-            return true;
+    fn intervene(&mut self, subject: Option<ClusterId>, intact: Option<ClusterId>) -> Checked<bool> {
+        if self.accept_mounted_volumes() || self.clear_other_clusters(subject) {
+            return Ok(true);
         }
-        if self.review.intact().is_none()
-            && self
-                .admin
-                .consider_recovery(&mut self.env, &self.cluster, &self.hosts, &self.checker)
-        {
-            return true;
-        }
-        if has_stopped && self.admin.take_back_line(&mut self.env, &self.hosts, subject) {
-            return true;
+        if self.review.intact().is_none() && self.rebuild_lost_cluster()? {
+            return Ok(true);
         }
 
         // The cluster gets half of the time limit to heal without the remaining interventions.
         if self.review.waited(&self.env) < LIMIT / 2 {
-            return false;
+            return Ok(false);
         }
-        self.choose_backup()
+        Ok(self.choose_backup()
             || self.replace_foreign_backup()
-            || self.admin.take_back_line(&mut self.env, &self.hosts, subject)
             || self
                 .admin
                 .take_back_list(&mut self.env, &self.cluster, &self.hosts, intact)
-            || (intact.is_none() && self.stop_callers())
+            || (intact.is_none() && self.stop_callers()))
     }
 
     /// The wanted members have been in place for long enough. Some runs go on with a manual change.
@@ -261,28 +248,6 @@ impl World {
         has_accepted
     }
 
-    /// Empties a host whose data keeps a `recover` line from taking effect, if that data really is newer. True if there
-    /// was one. The scenario `recovery` covers the alternative, which is to run `quorate recover`.
-    fn give_up_newer_data(&mut self) -> bool {
-        let list = self.admin.list();
-        let Some(line) = list.recovery() else {
-            return false;
-        };
-        let is_newer = |host: &usize| {
-            let own = self.hosts.host(*host);
-            let id = SourceId::Member(letter(own.name).to_owned(), Slot::Current);
-            let mut running = self.hosts.hosts().filter_map(|other| self.hosts.peers(other));
-            let mut copies = own.volume.all().filter(|data| data.cluster == line.cluster);
-            running.any(|peers| peers.newer_source.as_ref() == Some(&id))
-                && copies.any(|data| data.last > line.last || data.last.index > line.last.index)
-        };
-        let Some(host) = self.admin.listed_hosts(&self.hosts).find(is_newer) else {
-            return false;
-        };
-        self.empty(host);
-        true
-    }
-
     /// Gives up the unlisted remains of a lost cluster, if their calls keep the listed ones waiting. True if they do.
     fn stop_callers(&mut self) -> bool {
         let callers = self.admin.blocking_callers(&self.cluster, &self.hosts);
@@ -303,9 +268,7 @@ impl World {
         let Some(chosen) = self.review.intact().or(recoverable) else {
             return false;
         };
-        let others = self
-            .admin
-            .hosts_of_other_clusters(&self.cluster, &self.hosts, chosen);
+        let others = self.admin.hosts_of_other_clusters(&self.hosts, chosen);
         for host in &others {
             self.env.reach_healing(HealingMark::HistoryChosen);
             self.empty(*host);
@@ -330,7 +293,7 @@ impl World {
         );
     }
 
-    /// True if there has been a cluster, no survivor can be named for it, and no restore may begin by itself.
+    /// True if there has been a cluster, it has no survivor, and no restore may begin by itself.
     fn needs_backup(&mut self, subject: Option<ClusterId>) -> Checked<bool> {
         let is_forbidden = match self.backup.filled_since() {
             Some(_) => {

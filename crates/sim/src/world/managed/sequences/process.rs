@@ -25,6 +25,13 @@ use crate::world::managed::hosts::volume::{Condition, Data};
 use crate::world::managed::recovery::has_state_backup;
 use crate::world::managed::{Checked, HealingMark, Local, host_of, letter, machine};
 
+/// The data from which a cluster of one host is made.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum NewClusterSource {
+    Backup,
+    OwnData,
+}
+
 impl World {
     pub(in crate::world) fn start_managed(&mut self, node: NodeId) -> Checked {
         let host = host_of(node);
@@ -129,9 +136,8 @@ impl World {
         if !self.consult_participant(host)? {
             return Ok(());
         }
-        let list = Arc::clone(&self.hosts.host(host).list);
         let can_read_backup = self.connect_backup(host);
-        let Some(next) = self.call(host, |it| it.start(&list))? else {
+        let Some(next) = self.call(host, |it| it.start())? else {
             return Ok(());
         };
         self.holds.note_start(machine(host), None);
@@ -151,7 +157,7 @@ impl World {
 
     pub(super) fn plan(&mut self, host: usize, next: Next) {
         let delay = match next {
-            Next::Restore | Next::Recover(_) => self.env.managed_rng().span(Duration::ZERO, LONGEST_RECOVERY),
+            Next::Restore => self.env.managed_rng().span(Duration::ZERO, LONGEST_RECOVERY),
             Next::Open(_) | Next::Diagnose | Next::Bootstrap(_) | Next::Join(_) | Next::Retry => self
                 .env
                 .managed_rng()
@@ -175,8 +181,9 @@ impl World {
             },
             Next::Bootstrap(assignment) => self.launch(host, Some(assignment.into_plan(Start::Bootstrap))),
             Next::Join(assignment) => self.launch(host, Some(assignment.into_plan(Start::Join))),
-            next @ (Next::Recover(_) | Next::Restore) => {
-                self.hosts.host_mut(host).round.is_made = Some(self.make_cluster(host, &next)?);
+            Next::Restore => {
+                self.hosts.host_mut(host).round.is_made =
+                    Some(self.make_cluster(host, NewClusterSource::Backup)?);
                 self.ask(host);
                 Ok(())
             }
@@ -222,8 +229,8 @@ impl World {
     }
 
     /// Makes the data of a cluster of this host alone, from the backup or from its own. Returns false if that fails.
-    fn make_cluster(&mut self, host: usize, next: &Next) -> Checked<bool> {
-        let is_restore = *next == Next::Restore;
+    pub(super) fn make_cluster(&mut self, host: usize, source: NewClusterSource) -> Checked<bool> {
+        let is_restore = source == NewClusterSource::Backup;
         let is_copy = self.hosts.host(host).is_copy;
         if is_copy && !self.backup.is_staging(host) {
             return Ok(false);
@@ -310,14 +317,12 @@ impl World {
         let list = round.list.take().expect("a round has begun");
         let answers = round.answers.clone();
         if let Some(is_made) = round.is_made {
-            let is_used = self.call(host, |it| it.end_recovery(is_made, &list, &answers))?;
+            let is_used = self.call(host, |it| it.end_restore(is_made, &answers))?;
             let Some(is_used) = is_used else { return Ok(()) };
-            let mark = if !is_used {
-                HealingMark::RecoveryDropped
-            } else if self.hosts.host(host).next == Some(Next::Restore) {
+            let mark = if is_used {
                 HealingMark::Restored
             } else {
-                HealingMark::Recovered
+                HealingMark::RecoveryDropped
             };
             self.env.reach_healing(mark);
             return self.resume(host);
@@ -479,7 +484,6 @@ impl World {
         if is_new {
             self.hosts
                 .trace(&mut self.env, host, || "received the updated members file");
-            self.checker.note_list(&self.hosts, host);
         }
     }
 }

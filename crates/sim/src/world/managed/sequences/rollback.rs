@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::{Blocker, Next};
-use quorate_node::recovery::SourceId;
 use quorate_node::startup::{Conflict, Hold};
 use quorate_node::storage::identity;
 use quorate_raft::{Index, MemberKind};
@@ -36,12 +35,9 @@ impl World {
     /// Checks the first decision of a lifecycle that could read the backup, and records what binds its node.
     pub(super) fn check_start(&mut self, host: usize, next: Option<&Next>) -> Checked {
         let owner = identity::owner(&self.cluster.server(machine(host)).disk);
-        // A process that waits for a survivor has already decided about its data.
-        let awaits_survivor = matches!(
-            self.hosts.blocker(host),
-            Some(Blocker::Recovered(..) | Blocker::RecoveryLine(_))
-        );
-        let has_decided = awaits_survivor || matches!(next, Some(Next::Open(_)));
+        // A process that was refused has already decided about its data.
+        let was_refused = matches!(self.hosts.blocker(host), Some(Blocker::Recovered(..)));
+        let has_decided = was_refused || matches!(next, Some(Next::Open(_)));
         let Some(owner) = owner.filter(|_| has_decided) else {
             return Ok(());
         };
@@ -141,12 +137,10 @@ impl World {
         true
     }
 
-    /// Restarts the members with a new backup location, if a `recover` line waits because the location has a backup
+    /// Restarts the members with a new backup location, if a rebuild waits because the location has a backup
     /// with another key. Returns true in that case.
     pub(super) fn replace_foreign_backup(&mut self) -> bool {
-        let is_line_pending =
-            self.admin.list().recovery().is_some() && leaders(&self.cluster, &self.hosts).is_empty();
-        if !is_line_pending || !self.backup.needs_other_key() {
+        if self.halted_survivor().is_none() || !self.backup.needs_other_key() {
             return false;
         }
         self.backup.renew_bucket(&mut self.env);
@@ -164,11 +158,11 @@ impl World {
 
     /// True if the backup keeps the node of `host` from being elected or recovered, and may really have later entries.
     fn is_behind_backup(&self, host: usize) -> bool {
-        let Some((node, peers)) = self.cluster.node(host).zip(self.hosts.peers(host)) else {
+        let Some(node) = self.cluster.node(host) else {
             return false;
         };
         let cluster_id = self.cluster.server(machine(host)).owner.0;
-        let is_line_refused = matches!(peers.newer_source, Some(SourceId::Backup(_)));
+        let prevents_rebuild = self.halted_survivor() == Some(host) && self.has_newer_backup(host);
         // A hold must not keep a cluster without losses from electing a leader. An old copy counts as sound once it has
         // taken part, for example during an outage of the bucket, but it still lacks entries.
         let is_stuck = node.is_held()
@@ -181,7 +175,7 @@ impl World {
         let last = node.view().last;
         let history = self.checker.of(cluster_id);
         let is_later = |index: Index| index > last.index || history.committed_at(index) > Some(last);
-        (is_line_refused || is_stuck) && backed_up.is_none_or(is_later)
+        (prevents_rebuild || is_stuck) && backed_up.is_none_or(is_later)
     }
 
     fn rollback_rng(&self) -> Rng {
