@@ -486,7 +486,9 @@ step_released_data() {
 }
 
 # Builds the earlier releases that other steps run.
-step_build_releases() { needs_release "$previous_release" && needs_release "$too_old_release" && needs_release "$first_backup_release"; }
+step_build_releases() {
+    needs_release "$previous_release" && needs_release "$too_old_release" && needs_release "$first_backup_release"
+}
 
 # needs_release COMMIT: builds $scratch/COMMIT/quorate from the history.
 needs_release() {
@@ -503,11 +505,12 @@ build_earlier() {
         mv "$target/releases/debug/quorate" "$scratch/$1"
 }
 
-# Under load, a cluster upgrades from the previous release and back. An older one is refused, and upgrades with a full stop.
+# Under load, a cluster upgrades from the previous release and back. An older one needs a full stop.
 step_upgrade() {
     needs_release "$previous_release" && needs_release "$too_old_release" && build_release || return
     check "rolling upgrade" timeout 600 tests/e2e/upgrade.py "$scratch/$previous_release/quorate" "$quorate"
-    check "upgrade with a full stop" timeout 600 tests/e2e/upgrade.py "$scratch/$too_old_release/quorate" "$quorate" --full-stop
+    check "upgrade with a full stop" \
+        timeout 600 tests/e2e/upgrade.py "$scratch/$too_old_release/quorate" "$quorate" --full-stop
 }
 
 # Reads, failover, lease renewals, health reports, snapshot transfers and recovery work beside the previous release.

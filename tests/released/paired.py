@@ -34,6 +34,8 @@ def end_pairing(cluster: StoredCluster) -> Json:
     cluster.run(finish_command(SERVING))
     serving.put("finished", "value")
 
+    if cluster.spawn("command", f"{finish_command(FENCED)} --keep etcd --discard-writes etcd").wait_for_exit() == 0:
+        raise Failure("only the cluster at --endpoints can be kept")
     refused = cluster.spawn("command", finish_command(FENCED))
     if refused.wait_for_exit() == 0 or "--discard-writes" not in refused.log():
         raise Failure(f"the fenced cluster lags, and must be kept only by an explicit choice: {refused.log()}")

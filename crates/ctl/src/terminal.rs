@@ -1,8 +1,9 @@
 //! Reads passwords and lines from standard input.
 
+use quorate_operations::terminal::output;
+
 use super::failure::Failure;
 use anyhow::Context;
-use quorate_operations::terminal::output;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use std::io::{self, BufRead, IsTerminal, Write};
 

@@ -62,7 +62,8 @@ pub struct Pairing {
     /// The reason why the last cutover or rollback was aborted.
     #[prost(string, optional, tag = "15")]
     pub refusal: Option<String>,
-    /// The proxies that fence the old cluster. Absent in a pairing that `quorate ctl follow` stored, up to release 0.2.3.
+    /// The proxies that fence the old cluster. Absent in a pairing that `quorate ctl follow` stored, up to release
+    /// 0.2.3.
     #[prost(message, optional, boxed, tag = "16")]
     pub takeover: Option<Box<Takeover>>,
 }

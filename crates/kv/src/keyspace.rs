@@ -221,7 +221,7 @@ impl Keyspace {
     }
 
     /// The resource whose shortage has led to this alarm. `None` if the alarm has another cause, an operator raised
-    /// it, or the member runs release 0.1.0.
+    /// it, or release 0.1.0 logged it.
     #[must_use]
     pub fn shortage(&self, alarm: &Alarm) -> Option<Resource> {
         let resource = self.shortages.get(&alarm.member).copied();
@@ -262,7 +262,7 @@ impl Keyspace {
             Command::LeaseRevoke { id, cause } => self.lease_revoke(id, cause, effects),
             Command::LeaseRenew { ids } => Ok(self.lease_renew(&ids, effects)),
             Command::PublishMember(member) => {
-                // The member runs release 0.1.0 now, which has no features, whatever it announced before.
+                // Release 0.1.0 logged this command, and had no features.
                 self.features.remove(&member.id);
                 self.members.insert(member.id, member);
                 Ok(Response::PublishMember)

@@ -3,7 +3,7 @@
 //! - A key is attached to a lease exactly when its newest version names it.
 //! - There is no clock here. A command ends a lease; [`crate::LeaseClock`] finds out when that command is due.
 //! - Checkpoints record the time that leases have left, for members that did not see it pass. That time is never
-//!   too short. It decides no command and is not hashed, because members of earlier releases do not keep it.
+//!   too short. It decides no command and is not hashed, because snapshots of earlier releases lack it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

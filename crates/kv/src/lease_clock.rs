@@ -183,7 +183,7 @@ impl LeaseClock {
         self.time.extend(now);
         // Lets leases expire even if commits are so slow that every probe times out.
         self.time.confirm(before.seen);
-        // A leader of an earlier release can report more than `MAX_GAP`, and `catch_up` counts all of it.
+        // A checkpoint of an earlier release can report more than `MAX_GAP`, and `catch_up` counts all of it.
         // A commit time needs no allowance, because it is within that of the checkpoint before.
         let counted = keyspace.leases.counted_checkpoint();
         let allowed = counted.map_or(MAX_GAP, |checkpoint| checkpoint.elapsed.max(MAX_GAP));

@@ -40,7 +40,8 @@ pub enum Refusal {
     LastProxy,
     /// A new proxy cannot register, because the others may still be paused for a rollback.
     #[error(
-        "no registered proxy confirms that etcd is the source; start one of them, or pass --assume-no-forced-rollback if they are down and stay down"
+        "no registered proxy confirms that etcd is the source; start one of them, or pass \
+         --assume-no-forced-rollback if they are down and stay down"
     )]
     NoProxyConfirms,
     /// Two proxies claim the same member.
@@ -104,7 +105,10 @@ pub fn register(current: &Pairing, proxy: Proxy) -> Result<Pairing, Refusal> {
 /// If there are proxies, and none of them reports that the old cluster is the source.
 pub fn check_source_is_known(current: &Pairing, reports: &Reports) -> Result<(), Refusal> {
     let proxies = &current.takeover.as_ref().ok_or(Refusal::NoTakeover)?.proxies;
-    let knows_source = |proxy: &Proxy| matches!(reports.get(&proxy.name), Some(Contact::Reached(it)) if it.source() == Side::Old);
+    let knows_source = |proxy: &Proxy| match reports.get(&proxy.name) {
+        Some(Contact::Reached(directive)) => directive.source() == Side::Old,
+        _ => false,
+    };
     if proxies.is_empty() || proxies.iter().any(knows_source) {
         Ok(())
     } else {
@@ -170,27 +174,24 @@ pub fn finish(current: &Pairing, abandoned: &[String], reports: &Reports) -> Res
     Ok(next)
 }
 
-/// Ends a [migration without proxies](Pairing::lacks_takeover), and unfences the cluster that stores the result.
-///
-/// The replicator of an earlier release may still run, with its own pairing in the other cluster. It stops when it finds
-/// a later epoch than its own, so the epoch jumps far ahead.
+/// Ends a [migration without proxies](Pairing::lacks_takeover). `kept` is the cluster that stores the result, which
+/// unfences it and makes it the source.
 #[must_use]
-pub fn finish_without_proxies(current: &Pairing) -> Pairing {
+pub fn finish_without_proxies(current: &Pairing, kept: Side) -> Pairing {
     assert!(current.lacks_takeover(), "epoch {} has proxies", current.epoch);
-    let source = if current.is_closed {
-        current.source().other()
-    } else {
-        current.source()
-    };
     Pairing {
-        epoch: current.epoch + (1 << 16),
+        epoch: current.epoch + EPOCH_JUMP,
         is_closed: false,
-        source: source.into(),
+        source: kept.into(),
         phase: Phase::Ended.into(),
         refusal: None,
         ..current.clone()
     }
 }
+
+/// The replicator of an earlier release may still run, with its own pairing in the other cluster. It stops when it
+/// finds a later epoch than its own.
+const EPOCH_JUMP: u64 = 1 << 16;
 
 pub(crate) fn check_confirmed(
     directive: &Directive,

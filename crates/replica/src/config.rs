@@ -24,8 +24,9 @@ use crate::machine::{StateMachine, Typed};
 use crate::replica::Replica;
 #[cfg(feature = "tls")]
 pub use crate::tls::{AllowedPeers, SecretError, SecretId, SecretStage, TlsError, TlsPolicy, TlsProtocol};
-use crate::tls::{KeyPairFiles, PeerTls};
 use quorate_node::codec::{MemberContext, frame};
+
+use crate::tls::{KeyPairFiles, PeerTls};
 
 /// The configuration of a node.
 ///

@@ -8,6 +8,7 @@ mod retry;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quorate_node::apply::ApplyFailure;
 pub use quorate_node::startup::Conflict;
 use quorate_raft::{ConfigError, ConfigurationError, NodeId, Rejection};
 
@@ -15,7 +16,6 @@ use crate::machine::{EncodeError, TooNew};
 use crate::sessions::Refusal;
 use crate::storage::{Damage, StorageError};
 use crate::tls::TlsError;
-use quorate_node::apply::ApplyFailure;
 
 /// The reason a node stopped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

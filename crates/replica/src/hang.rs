@@ -3,8 +3,9 @@
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
-use crate::CommandId;
 use quorate_node::apply::CurrentCommand;
+
+use crate::CommandId;
 
 /// Waits until `has_ended` is disconnected. Returns a message instead if one command takes too long.
 pub(crate) fn wait_or_describe(current: &CurrentCommand, has_ended: &Receiver<!>) -> Option<String> {

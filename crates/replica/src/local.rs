@@ -26,12 +26,13 @@ use tempfile::TempDir;
 
 pub(crate) use self::log::MemoryLog;
 pub(crate) use self::processes::{Answering, LocalProcess};
+use quorate_node::codec::frame::FETCH_BYTES;
+
 use crate::config::FIRST_GROUP;
 use crate::error::StartError;
 use crate::storage::Snapshots;
 use crate::threads::Fetcher;
 use crate::transport::Deliver;
-use quorate_node::codec::frame::FETCH_BYTES;
 
 /// An in-memory network and storage backend for running a test cluster in a single process. Clones refer to
 /// the same network.

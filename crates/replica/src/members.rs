@@ -15,6 +15,7 @@
 use std::sync::Arc;
 
 pub use quorate_node::codec::MemberContext;
+use quorate_node::driver::{DriverInput, Failure};
 pub use quorate_raft::{
     ChangeStage, Configuration, ConfigurationError, MemberInfo, MemberKind, Precondition, Priority,
     Reconfiguration, Target,
@@ -28,7 +29,6 @@ use crate::error::ReconfigureError;
 use crate::machine::Machine;
 use crate::replica::{Replica, Retry, is_retryable};
 use crate::threads::Operator;
-use quorate_node::driver::{DriverInput, Failure};
 
 type Ended = oneshot::Receiver<Result<(), Failure>>;
 

@@ -6,12 +6,12 @@
 use std::io;
 use std::time::Duration;
 
+use quorate_node::codec::Refusal;
 use quorate_raft::NodeId;
 use tokio::net::TcpStream;
 
 use crate::config::Plaintext;
 use crate::transport::roster::Roster;
-use quorate_node::codec::Refusal;
 
 /// A placeholder for the TLS types when the `tls` feature is disabled. This type cannot be constructed.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -1,5 +1,7 @@
 //! Submits a query to the node, and retries it until it starts or its deadline passes.
 
+use quorate_node::apply::Reading;
+use quorate_node::driver::{DriverInput, Failure};
 use quorate_raft::Rejection;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -10,8 +12,6 @@ use crate::host::Host;
 use crate::machine::Machine;
 use crate::replica::{Consistency, Replica, Retry, is_retryable};
 use crate::threads::{Answered, ApplyWork, Asker, NoAnswer, Read, StartClaim};
-use quorate_node::apply::Reading;
-use quorate_node::driver::{DriverInput, Failure};
 
 impl<M: Machine> Replica<M> {
     /// Runs a query. Only a local read may have no deadline. A caller that takes `claim` must drop the future.

@@ -13,6 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_node::codec::Incarnation;
+use quorate_node::driver::Failure;
 use quorate_raft::{EntryId, NodeId, Rejection, RoleKind, Status, Transferee};
 use quorate_wal::Disk;
 use tokio::signal::unix::{SignalKind, signal};
@@ -27,8 +29,6 @@ use crate::local::LocalNetwork;
 use crate::machine::{ApplyError, Machine, segments};
 use crate::storage::{Beginning, DiskRoom, StateChunks, StorageError};
 use crate::threads::{self, ApplyWork, Backend, NoAnswer, NoResponse, Running};
-use quorate_node::codec::Incarnation;
-use quorate_node::driver::Failure;
 
 /// Initializes a node's data directory for a new cluster with a given initial state.
 ///

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_node::application::supervisor::Notices;
 use quorate_node::contract::{Pause, Program};
+use quorate_node::driver::Failure;
 use quorate_node::health::{Span, TICK};
 use quorate_node::timeouts::MAX_SKEW;
 use quorate_raft::{NodeId, Rejection};
@@ -25,7 +26,6 @@ use crate::health::{Cause, Effect, Finding};
 use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::threads::NoResponse;
-use quorate_node::driver::Failure;
 
 pub(crate) struct Supervision {
     pub(crate) notices: Arc<Notices>,

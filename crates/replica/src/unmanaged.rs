@@ -17,9 +17,10 @@ use tokio::sync::oneshot;
 use crate::archive::ArchiveConfig;
 use crate::config::{Config, Plaintext};
 pub use crate::transport::inquiry::INQUIRY_TIMEOUT;
+use quorate_node::codec::Introduction;
+
 use crate::transport::{InquiryError, block_on, inquiry};
 use crate::{PeerCredentials, PeerDialer, StartError, cluster_id, storage};
-use quorate_node::codec::Introduction;
 
 /// The settings from which an unmanaged member decides how to start.
 pub struct Unmanaged {

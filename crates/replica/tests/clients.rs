@@ -144,7 +144,7 @@ async fn no_bytes_of_a_client_stop_the_member() {
     ] {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream
-            .write_all(&[&b"QUORCLI\n\x01\0\0\0"[..], &request].concat())
+            .write_all(&[&b"QUORCLI\n\x02\0\0\0"[..], &request].concat())
             .await
             .unwrap();
         let mut answer = Vec::new();

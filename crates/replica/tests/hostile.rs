@@ -120,7 +120,7 @@ async fn whoever_does_not_belong_is_refused_with_a_reason() {
     let stranger = refusal(|hello| hello.from = NodeId(8));
     assert_says(stranger, &["node 0000000000000008 is not a member"]);
     let old = refusal(|hello| hello.release = Some(quorate_node::codec::Release::new(0, 2, 2)));
-    assert_says(old, &["release 0.2.2", "Stop all members"]);
+    assert_says(old, &["Quorate 0.2.2", "Stop all members"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

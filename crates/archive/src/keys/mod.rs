@@ -11,7 +11,7 @@ mod strength;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
-use strength::{is_random_bytes, is_random_text, is_word};
+use strength::{is_random_bytes, is_random_text, is_word, looks_random};
 
 /// The keys of an archive. The first one encrypts, and any of them decrypts. Without one, nothing is encrypted.
 #[derive(Clone, Default, derive_more::Debug)]
@@ -96,7 +96,7 @@ fn encryption_key(file: &[u8]) -> Result<Vec<u8>, KeysError> {
         return key.ok_or(KeysError::NotAKey(number));
     }
     match RawKey::of(file) {
-        Some(raw) if is_random_bytes(raw.key) => Ok(raw.key.to_vec()),
+        Some(raw) if raw.may_encrypt() => Ok(raw.key.to_vec()),
         _ => Err(first.map_or(KeysError::Short, |(number, _)| KeysError::NotAKey(number))),
     }
 }
@@ -121,8 +121,9 @@ impl<'a> RawKey<'a> {
         if str::from_utf8(file).is_ok() {
             return None;
         }
-        // Counting a shorter line could cut off part of a raw key that contains a newline byte.
-        let is_text_key = |line: &&[u8]| str::from_utf8(line).map(str::trim).is_ok_and(is_word);
+        // Counting any other line could cut off part of the bytes that a stored backup was encrypted with.
+        let is_key = |line: &str| is_word(line) && looks_random(line);
+        let is_text_key = |line: &&[u8]| str::from_utf8(line).map(str::trim).is_ok_and(is_key);
         let lines = file.split_inclusive(|byte| *byte == b'\n');
         let above: usize = lines.clone().take_while(is_text_key).map(<[u8]>::len).sum();
         let below: usize = lines.rev().take_while(is_text_key).map(<[u8]>::len).sum();
@@ -135,6 +136,17 @@ impl<'a> RawKey<'a> {
             without_text_keys,
             key: separated.unwrap_or(without_text_keys),
         })
+    }
+
+    /// Text in a legacy encoding can pass as random bytes. It shows itself by a long run of ASCII outside the comments,
+    /// or by a comment above a text key.
+    fn may_encrypt(&self) -> bool {
+        let is_ascii_text = |run: &[u8]| run.iter().all(|byte| matches!(byte, b'\t' | b' '..=b'~'));
+        let has_ascii_text = key_lines(&String::from_utf8_lossy(self.key))
+            .any(|(_, line)| line.as_bytes().windows(MIN_KEY_BYTES).any(is_ascii_text));
+        let has_key_below = self.without_text_keys.len() < self.without_keys_above.len();
+        let is_comment = has_key_below && self.key.starts_with(b"#");
+        is_random_bytes(self.key) && !has_ascii_text && !is_comment
     }
 }
 
@@ -163,6 +175,10 @@ mod tests {
         let title = TITLE.as_bytes();
         let frame = b"-----BEGIN OPENSSH PRIVATE KEY-----";
         let slug = b"quorate-production-backup-key-2026";
+        let cyrillic = &[&b"# "[..], &[0xea; 40]].concat()[..];
+        let commented = [hex, b" # new"].concat();
+        let ruled = [&[b'#'; 40][..], &latin1].join(&b'\n');
+        let commented_raw = [b"# ", title, b"\n", raw].concat();
 
         // The lines of a file, the key that encrypts, and what release 0.2.0 has used.
         for (lines, first, old) in [
@@ -185,6 +201,16 @@ mod tests {
             (&[raw], Some(raw), raw),
             (&[raw, hex, b""], Some(raw), raw),
             (&[hex, raw], Some(hex), raw),
+            (&[&commented_raw], Some(&commented_raw), &commented_raw),
+            (&[cyrillic, title, hex], None, hex),
+            (&[cyrillic, b"keys", hex], None, hex),
+            (
+                &[cyrillic, b"{{ vault_quorate_backup_key_prod }}"],
+                None,
+                b"{{ vault_quorate_backup_key_prod }}",
+            ),
+            (&[&commented, raw, raw], None, hex),
+            (&[new, &ruled], Some(new), &ruled),
         ] {
             let file = lines.join(&b'\n');
             let writing = Keys::for_writing(&file).ok();

@@ -60,7 +60,7 @@ fn has_placeholder_word(text: &str) -> bool {
 
 /// True if a word alternates between digits, uppercase and lowercase letters as often as a generated key does. Names
 /// and phrases have long runs of one class.
-fn looks_random(word: &str) -> bool {
+pub(super) fn looks_random(word: &str) -> bool {
     let classes = Vec::from_iter(word.bytes().filter_map(CharacterClass::of));
     let transitions = classes.windows(2).filter(|pair| pair[0] != pair[1]).count();
     let is_hex_or_uuid = word.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');

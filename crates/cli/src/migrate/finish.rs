@@ -15,14 +15,14 @@ use quorate_replicator::{Audit, Error, Pair};
 pub(super) struct Choice {
     /// The cluster that you expect to keep. If the other one serves the clients, nothing is changed
     #[arg(long, value_enum, value_name = "CLUSTER")]
-    keep: Option<ClusterName>,
+    pub(super) keep: Option<ClusterName>,
     /// Finish even if this cluster, which is not kept, has writes that the other one lacks
     #[arg(long, value_enum, value_name = "CLUSTER")]
-    discard_writes: Option<ClusterName>,
+    pub(super) discard_writes: Option<ClusterName>,
 }
 
-#[derive(Clone, Copy, ValueEnum)]
-enum ClusterName {
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum ClusterName {
     Quorate,
     Etcd,
 }
@@ -31,8 +31,7 @@ pub(super) async fn run(flags: &Flags, choice: &Choice, consent: &Consent) -> an
     let quorate = connector::cluster(Side::New, &flags.cluster)?;
     let pairing = quorate.pairing().await.map_err(session::explain)?;
     if pairing.lacks_takeover() {
-        choice.check(Side::New, Phase::Ended)?;
-        return without_proxies::finish(&quorate, &pairing, choice.discard_writes.is_some(), consent).await;
+        return without_proxies::finish(&quorate, &pairing, choice, consent).await;
     }
     let kept = match recovered::kept_cluster(&flags.cluster, &quorate, &pairing).await? {
         Some(kept) => {

@@ -4,8 +4,9 @@
 //! last writes, so the operator must choose to discard them.
 
 use super::Consent;
+use super::finish::{Choice, ClusterName};
 use anyhow::ensure;
-use quorate_migration::{Pairing, requests};
+use quorate_migration::{Pairing, Side, requests};
 use quorate_operations::terminal::output;
 use quorate_replicator::Cluster;
 
@@ -13,12 +14,24 @@ use quorate_replicator::Cluster;
 pub(super) async fn finish(
     cluster: &Cluster,
     pairing: &Pairing,
-    discards_writes: bool,
+    choice: &Choice,
     consent: &Consent,
 ) -> anyhow::Result<()> {
-    if pairing.is_closed {
+    ensure!(
+        choice.keep != Some(ClusterName::Etcd) && choice.discard_writes != Some(ClusterName::Quorate),
+        "`quorate ctl follow` started this migration, so this release can keep only the cluster at --endpoints. \
+         Nothing was changed. To keep etcd, end the migration with Quorate 0.2.3"
+    );
+    let header = cluster.status().await?.header.unwrap_or_default();
+    let kept = if header.cluster_id == pairing.old_id {
+        Side::Old
+    } else {
+        Side::New
+    };
+    // A source is also fenced while it drains, but it has every write.
+    if pairing.is_closed && pairing.source() != kept {
         ensure!(
-            discards_writes,
+            choice.discard_writes.is_some(),
             "this cluster is the read-only replica of a migration that `quorate ctl follow` started, so it may lack \
              the other cluster's writes. Nothing was changed. To keep this cluster anyway, stop the other one, and run \
              this command with --discard-writes etcd"
@@ -33,7 +46,7 @@ pub(super) async fn finish(
     }
     consent.ask("End the migration and keep this cluster?")?;
     cluster
-        .store(pairing.epoch, requests::finish_without_proxies(pairing))
+        .store(pairing.epoch, requests::finish_without_proxies(pairing, kept))
         .await?;
     output::print(
         "The migration has ended, and this cluster accepts writes. Point all clients directly to it.\n",

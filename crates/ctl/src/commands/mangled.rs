@@ -1,6 +1,8 @@
 //! Property tests of everything with a syntax of its own, such as transactions, watches and durations: any
 //! input is accepted, or refused in one line. Nothing panics.
 
+use quorate_operations::terminal::duration;
+
 use super::{kv, txn, watch};
 use crate::args::{self, Keys};
 use crate::print::text::{quote, unquote};
@@ -9,7 +11,6 @@ use crate::words;
 use clap::{Args, FromArgMatches};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use quorate_operations::terminal::duration;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 

@@ -26,12 +26,13 @@ pub use member::member_name;
 pub use snapshot::StatusOutput;
 pub use undo::{BackupQuery, Target as UndoTarget};
 
+use quorate_operations::terminal::output;
+
 use crate::connection::Client;
 use crate::failure::Failure;
 use crate::flags::Global;
 use crate::{Program, args, completion, help};
 use clap::{Args, Subcommand};
-use quorate_operations::terminal::output;
 use std::ffi::OsString;
 
 /// The arguments of `quorate ctl`.

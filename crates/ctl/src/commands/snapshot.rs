@@ -1,13 +1,14 @@
 //! `snapshot save`: saves the data of one member to a file. What is in such a file only the [`Program`] knows, which
 //! has the other commands.
 
+use quorate_operations::terminal::output;
+
 use crate::connection::Client;
 use crate::failure::{Failure, code};
 use crate::flags::Global;
 use crate::print::{Format, Printer, unsupported};
 use crate::{Program, snapshot_request};
 use clap::{Subcommand, ValueEnum};
-use quorate_operations::terminal::output;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use tokio::time::timeout;

@@ -1,7 +1,8 @@
 //! The words that make a command on the page reach the cluster as `quorate dashboard` does.
 
-use crate::flags::{Global, variable};
 use quorate_operations::terminal::output::shell_word;
+
+use crate::flags::{Global, variable};
 use serde_json::{Value, json};
 use std::env;
 

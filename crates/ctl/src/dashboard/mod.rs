@@ -8,6 +8,8 @@ mod commands;
 mod guard;
 mod relay;
 
+use quorate_operations::terminal::output;
+
 use crate::connection::Client;
 use crate::failure::Failure;
 use crate::flags::Global;
@@ -24,7 +26,6 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_operations::terminal::output;
 use relay::Relay;
 use serde_json::json;
 use std::net::SocketAddr;

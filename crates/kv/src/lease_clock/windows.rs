@@ -21,9 +21,6 @@ use crate::{
 };
 
 /// The log entry that replaces [`crate::LogEntry::Checkpoint`] while renewal windows are in use.
-///
-/// Earlier releases read it as an ordinary renewal. They must not see the checkpoint, because the time that they
-/// record lacks the windows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WindowCheckpoint {
     pub(crate) checkpoint: LeaseCheckpoint,
@@ -52,7 +49,7 @@ impl WindowCheckpoint {
         &self.ids
     }
 
-    /// The proposal that has the same effect on the hashed state, and that earlier releases apply instead.
+    /// The proposal that has the same effect on the hashed state.
     #[must_use]
     pub fn renewal(&self) -> Proposal {
         Proposal {

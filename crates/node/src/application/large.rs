@@ -1,7 +1,7 @@
 //! A state machine whose values are too many for memory.
 //!
-//! The state is a serde type, as with [`StateMachine`](crate::application::StateMachine). Instead of each large value it has a
-//! handle of eight bytes, a [`Stored`]. The values are in segments, and snapshots do not copy them.
+//! The state is a serde type, as with [`StateMachine`](crate::application::StateMachine). Instead of each large value
+//! it has a handle of eight bytes, a [`Stored`]. The values are in segments, and snapshots do not copy them.
 
 mod overlay;
 
@@ -39,14 +39,17 @@ pub trait LargeStateMachine: Default + Serialize + DeserializeOwned + Send + 'st
     /// The result of a query.
     type Answer: Send + 'static;
 
-    /// The version of the state machine's behavior. See [`StateMachine::VERSION`](crate::application::StateMachine::VERSION).
+    /// The version of the state machine's behavior. See
+    /// [`StateMachine::VERSION`](crate::application::StateMachine::VERSION).
     const VERSION: u32 = 1;
 
-    /// The oldest supported version. See [`StateMachine::OLDEST_VERSION`](crate::application::StateMachine::OLDEST_VERSION).
+    /// The oldest supported version. See
+    /// [`StateMachine::OLDEST_VERSION`](crate::application::StateMachine::OLDEST_VERSION).
     const OLDEST_VERSION: u32 = 1;
 
     /// Whether members compare their states to detect divergence. For values on disk, the comparison covers only the
-    /// bytes at the time of insertion. See [`StateMachine::COMPARES_STATES`](crate::application::StateMachine::COMPARES_STATES).
+    /// bytes at the time of insertion. See
+    /// [`StateMachine::COMPARES_STATES`](crate::application::StateMachine::COMPARES_STATES).
     const COMPARES_STATES: bool = true;
 
     /// Applies a committed command. All members must insert the same values in the same order.

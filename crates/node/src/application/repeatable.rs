@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use crate::contract::{EncodeError, Machine};
 
-/// A state machine whose responses can be serialized, so that [`crate::application::sessions::Sessions`] can cache them for retried
-/// requests.
+/// A state machine whose responses can be serialized, so that [`crate::application::sessions::Sessions`] can cache them
+/// for retried requests.
 pub trait Repeatable: Machine {
     /// Encodes a response for the session's response cache.
     ///

@@ -18,7 +18,8 @@
 //! that it has all of it.
 //!
 //! A bulk stream also carries requests between the programs on two members. The question for the
-//! [status](crate::managed::ProcessStatus) of a process, and the requests of a recovery, are sent instead of a [`Hello`].
+//! [status](crate::managed::ProcessStatus) of a process, and the requests of a recovery, are sent instead of a
+//! [`Hello`].
 //!
 //! Both ends state their [`Release`](super::Release) in the handshake. A release may send a new kind of frame, or
 //! change the meaning of one, only to a peer whose release knows of that.

@@ -18,9 +18,9 @@ pub struct Release {
 /// The error for a peer whose release cannot run beside this one. The logs of both members show it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "Quorate {own} cannot run beside a member with release {theirs} or older, because a rolling upgrade must start \
-     from {oldest}. Stop all members and start {own} on their data directories, or go back to the older release and \
-     upgrade one release at a time (see `quorate docs upgrading`)",
+    "Quorate {own} and Quorate {theirs} or older cannot be members of one cluster, because a rolling upgrade must \
+     start from {oldest}. Stop all members and start {own} on their data directories, or go back to the older release \
+     and upgrade one release at a time (see `quorate docs upgrading`)",
     own = Release::OWN,
     oldest = Release::OLDEST_PEER
 )]

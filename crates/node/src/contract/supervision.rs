@@ -221,7 +221,8 @@ pub struct Program {
     pub commands: u64,
     /// A hash of the shape of its state.
     pub state: u64,
-    /// True if its release of Quorate can cancel a long write.
+    /// True if its release of Quorate can cancel a long write. Release 0.2.2 cannot, and the handshake does not
+    /// recognize it in an application with a fixed list of peers.
     pub can_cancel: bool,
 }
 

@@ -149,8 +149,8 @@ impl Wanted {
         self.has_https
     }
 
-    /// Returns the checksum with which processes compare their files. The hashed text
-    /// is part of the peer protocol: if it changed, different releases would never agree on a file.
+    /// Returns the checksum with which processes compare their files. The hashed text is part of the peer protocol: if
+    /// it changed, different releases would never agree on a file.
     pub(super) fn checksum(&self) -> u32 {
         self.members.iter().fold(0, |sum, member| {
             let is_witness = member.kind == MemberKind::Witness;

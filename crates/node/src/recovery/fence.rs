@@ -85,7 +85,7 @@ impl Fence {
         }
     }
 
-    /// The text in format 1, which reports carry in a field of its own.
+    /// The text in format 1. The encoding of a report has a field for each format.
     pub(super) fn format_without_requests(&self) -> String {
         let mut fence = self.clone();
         fence.requests.clear();

@@ -93,8 +93,6 @@ pub enum OldCopy {
 pub enum AtAddress {
     /// No node with the peer's id answers.
     Nobody,
-    /// A node that does not report its start.
-    Unknown,
     /// A node in the start with this name.
     Start(u64),
 }
@@ -160,7 +158,7 @@ impl PeerStarts {
         match found {
             AtAddress::Start(name) if name != start.name() => Err(Unproven::Copy),
             AtAddress::Nobody if !is_old => Err(Unproven::Unreachable),
-            AtAddress::Start(_) | AtAddress::Nobody | AtAddress::Unknown => Ok(()),
+            AtAddress::Start(_) | AtAddress::Nobody => Ok(()),
         }
     }
 

@@ -17,6 +17,8 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use quorate_archive::{Archive, ArchiveError, Goal, Moment, Point, Replayed, Watch, Workspace};
+use quorate_node::apply::CurrentCommand;
+use quorate_node::codec::frame::ClusterId;
 use quorate_node::contract::CommandId;
 use quorate_node::storage::SET_ASIDE;
 use quorate_wal::{Disk, OsDisk};
@@ -27,8 +29,6 @@ use crate::config::Config;
 use crate::hang;
 use crate::machine::Machine;
 use crate::recovery::Rebuild;
-use quorate_node::apply::CurrentCommand;
-use quorate_node::codec::frame::ClusterId;
 
 impl Config {
     /// Like [`Config::restore`], but restores from a continuous backup to the recovery target `goal`.

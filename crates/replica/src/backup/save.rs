@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_node::driver::{DriverInput, Failure};
 use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::{EntryId, Index};
 use quorate_segments::{Position, Segments};
@@ -18,7 +19,6 @@ use crate::machine::Machine;
 use crate::replica::{Replica, Retry};
 use crate::storage::{Outgoing, StorageError};
 use crate::threads::Read;
-use quorate_node::driver::{DriverInput, Failure};
 
 impl<M: Machine> Replica<M> {
     /// Saves a backup to `file` that includes every command acknowledged before this call. You can back up

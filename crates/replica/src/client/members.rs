@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_node::codec::frame::ClusterId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
@@ -20,7 +21,6 @@ use crate::replica::Consistency;
 use crate::sessions::Command;
 use crate::sessions::retrying::{Attempt, Link, Miss};
 use crate::tls::ClientSecurity;
-use quorate_node::codec::frame::ClusterId;
 
 /// The members that a client knows.
 pub(super) struct Members {

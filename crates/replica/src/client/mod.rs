@@ -41,6 +41,9 @@ use tokio::time::{Instant, timeout};
 
 pub use port::ClientPort;
 
+use quorate_node::address::split_address;
+use quorate_node::codec::frame::ClusterId;
+
 use crate::config::LONGEST_TIMEOUT;
 use crate::machine::{EncodeError, Repeatable, StateMachine, Typed};
 use crate::replica::Consistency;
@@ -50,8 +53,6 @@ use crate::sessions::{Reply, TimeToLive};
 use crate::tls::{ClientSecurity, ClientTls};
 use crate::{Overview, cluster_id};
 use members::Members;
-use quorate_node::address::split_address;
-use quorate_node::codec::frame::ClusterId;
 
 /// The configuration of a [`Client`].
 #[derive(Clone, Debug)]

@@ -15,16 +15,22 @@ pub(super) const GREETING: &[u8; 12] = b"QUORCLI\n\x02\0\0\0";
 /// The number of queries that a connection may have in flight. A member does not read past a query that exceeds it.
 pub(super) const MAX_QUERIES: usize = 128;
 
-/// Reads the other end's greeting. Its protocol version is ignored, because each one supports all earlier ones.
+/// Reads the other end's greeting. A later protocol version is accepted, because it supports this one.
 pub(super) async fn read_greeting(input: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
     let mut greeting = [0; GREETING.len()];
     input.read_exact(&mut greeting).await?;
-    if !greeting.starts_with(&GREETING[..8]) {
-        return Err(invalid(
+    match greeting
+        .strip_prefix(&GREETING[..8])
+        .map(|mut version| version.get_u32_le())
+    {
+        Some(2..) => Ok(()),
+        Some(_) => Err(invalid(
+            "the remote endpoint runs Quorate 0.2.1 or older; upgrade it",
+        )),
+        None => Err(invalid(
             "the remote endpoint is not using the Quorate client protocol",
-        ));
+        )),
     }
-    Ok(())
 }
 
 /// A message with the number that ties an answer to its request.
@@ -54,7 +60,7 @@ pub(super) enum Call {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Query {
     pub(super) consistency: Consistency,
-    /// The time for which the client waits as long as the member sends heartbeats. `None` in protocol version 1.
+    /// The time for which the client waits as long as the member sends heartbeats. `None` if the query has no deadline.
     pub(super) deadline_millis: Option<u32>,
     pub(super) body: Bytes,
 }
@@ -273,6 +279,14 @@ const HEARTBEAT: u8 = 12;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn greeting_of_an_earlier_protocol_is_refused_with_the_remedy() {
+        read_greeting(&mut &GREETING[..]).await.unwrap();
+        read_greeting(&mut &b"QUORCLI\n\x03\0\0\0"[..]).await.unwrap();
+        let error = read_greeting(&mut &b"QUORCLI\n\x01\0\0\0"[..]).await.unwrap_err();
+        assert!(error.to_string().ends_with("upgrade it"), "{error}");
+    }
 
     fn query(consistency: Consistency, deadline_millis: Option<u32>) -> Call {
         let body = Bytes::from_static(b"\x2a");

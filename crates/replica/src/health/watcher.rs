@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use quorate_node::apply::CurrentCommand;
 use quorate_node::cluster_clock::ClusterClock;
+use quorate_node::codec::MemberContext;
 use quorate_node::contract::Pause;
 use quorate_node::health::{
     Cause, Change, Connection, Effect, Finding, Monitor, ReportChanges, Sample, TICK, Verdict, space_alarm,
@@ -29,8 +31,6 @@ use crate::startup::Severity;
 use crate::storage::Snapshots;
 use crate::supervision::Supervision;
 use crate::transport::{Link, LinkState, LinkStep, Links};
-use quorate_node::apply::CurrentCommand;
-use quorate_node::codec::MemberContext;
 
 /// The links over which this node exchanges health reports with its peers.
 pub(crate) enum Peers {

@@ -8,6 +8,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_node::codec::MemberContext;
 use quorate_node::startup::StartPlan;
 use quorate_raft::MemberKind;
 
@@ -23,7 +24,6 @@ use crate::setup::Setup;
 use crate::storage;
 use crate::threads::{Backend, random};
 use crate::transport::inquiry::cluster_of_peers;
-use quorate_node::codec::MemberContext;
 
 impl Managed {
     /// Initializes this member's data directory for a new cluster, using the contents of the state machine in `setup`

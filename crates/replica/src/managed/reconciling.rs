@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use quorate_connections::LogThrottle;
+use quorate_node::codec::MemberContext;
 use quorate_node::managed::{Actions, Answers, Examination, Lifecycle, ProcessStatus, ROUND, is_intact};
 use quorate_node::timeouts::LOG_PERIOD;
 use quorate_raft::{MemberInfo, NodeId, Status, Target};
@@ -36,7 +37,6 @@ use crate::replica::Replica;
 use crate::storage::Snapshots;
 use crate::threads::{Inbox, StopSignal};
 use crate::transport::{Listed, Questioner, Requests};
-use quorate_node::codec::MemberContext;
 
 /// The parts of a node that its rounds need. They do not keep the node running.
 struct Rounds<M: Machine> {

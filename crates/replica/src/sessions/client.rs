@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_node::driver::Failure;
 use quorate_raft::Rejection;
 use tokio::time::{self, Instant};
 
@@ -20,7 +21,6 @@ use crate::error::{OpenError, SessionError, Stopped};
 use crate::machine::{Repeatable, TooNew};
 use crate::replica::{Replica, is_retryable};
 use crate::threads::NoResponse;
-use quorate_node::driver::Failure;
 
 /// A session handle that retries commands automatically and ensures that each command is applied at most
 /// once.

@@ -11,6 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_node::codec::stored;
 use quorate_raft::{Entry, EntryId, Index, NodeId, SnapshotMeta};
 use quorate_wal::flipped::FlippedBit;
 use quorate_wal::salvage::salvage_log;
@@ -21,7 +22,6 @@ use super::{
     last_after,
 };
 use crate::config::FIRST_GROUP;
-use quorate_node::codec::stored;
 
 /// A data directory that is open for reading.
 pub struct OfflineDirectory {

@@ -4,6 +4,7 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_node::driver::{DriverInput, Failure};
 use quorate_raft::{Envelope, Precondition, Rejection, Status, Target, Transferee};
 use tokio::sync::oneshot;
 
@@ -11,7 +12,6 @@ use super::mailbox::{Amount, Mailbox};
 use super::requests::{NoResponse, Operator, Proposer, Request, refuse};
 use crate::machine::Machine;
 use crate::transport;
-use quorate_node::driver::{DriverInput, Failure};
 
 /// An input of the loop.
 pub(crate) enum LoopInput<M: Machine> {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use quorate_node::driver::DriverInput;
 use tokio::sync::oneshot;
 
 use super::ports::{ApplyWork, LogWork, SnapshotWork};
@@ -17,7 +18,6 @@ use crate::config::Observer;
 use crate::machine::Machine;
 use crate::queue::Taken;
 use crate::storage::{Backlog, Storage, StorageError};
-use quorate_node::driver::DriverInput;
 
 /// Owns the log.
 pub(super) struct LogLoop<M: Machine> {

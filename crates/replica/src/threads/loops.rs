@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use quorate_node::apply::{Applier, ApplyFailure, Proposers};
+use quorate_node::driver::DriverInput;
 use quorate_node::saver::{SaveReply, SaveStep, Saver, SaverOutput};
 use quorate_node::tuning::{CHECK_SPACE_EVERY, CHUNK_BYTES};
 use quorate_raft::{EntryId, Index};
@@ -19,8 +21,6 @@ use crate::host::Host;
 use crate::machine::{Machine, SnapshotError};
 use crate::queue::Taken;
 use crate::storage::{LogReader, ProgressFile, Snapshots, StorageError};
-use quorate_node::apply::{Applier, ApplyFailure, Proposers};
-use quorate_node::driver::DriverInput;
 
 /// The loop that owns the state machine.
 pub(super) struct ApplyLoop<M: Machine> {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use quorate_node::driver::{Driver, DriverInput};
 use quorate_node::tuning::until_next_beat;
 use quorate_raft::{RoleKind, Status};
 use tokio::sync::watch;
@@ -17,7 +18,6 @@ use super::settings::SettingsCheck;
 use crate::clock::read_clocks;
 use crate::config::Config;
 use crate::machine::Machine;
-use quorate_node::driver::{Driver, DriverInput};
 
 /// The loop that owns the driver, and with it the consensus core.
 pub(super) struct MainLoop<M: Machine> {

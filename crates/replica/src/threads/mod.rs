@@ -64,6 +64,10 @@ pub(crate) use requests::{Answered, Asker, NoAnswer, NoResponse, Operator, Read,
 pub(crate) use segments::Fetcher;
 pub(crate) use stop_signal::StopSignal;
 
+use quorate_node::codec::Incarnation;
+use quorate_node::codec::frame::ClusterId;
+use quorate_node::driver::Driver;
+
 use crate::archive::Archiving;
 use crate::config::{Config, FIRST_GROUP};
 use crate::error::{StartError, Stopped};
@@ -85,9 +89,6 @@ use health::HealthThreads;
 use main_loop::MainLoop;
 use ports::ThreadPorts;
 use queues::Queues;
-use quorate_node::codec::Incarnation;
-use quorate_node::codec::frame::ClusterId;
-use quorate_node::driver::Driver;
 use reactor::Reactor;
 use supervising::Supervising;
 use workers::Workers;

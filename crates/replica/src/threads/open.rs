@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use quorate_node::apply::ApplyFailure;
 use quorate_raft::{Configuration, MemberKind};
 use quorate_wal::Disk;
 
@@ -13,7 +14,6 @@ use crate::machine::Machine;
 use crate::storage::{Healing, Opened, Options, SnapshotRepair, Starter, Storage, StorageError, kind};
 use crate::store;
 use crate::transport::snapshot_repair;
-use quorate_node::apply::ApplyFailure;
 
 pub(super) fn open_storage<M: Machine>(
     config: &Config,

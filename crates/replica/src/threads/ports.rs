@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_node::apply::ApplyTask;
+use quorate_node::driver::{DriverInput, Failure, Ports};
 use quorate_node::saver::{SaveReply, SaveStep};
 use quorate_raft::{
     Configuration, EntryId, Envelope, Event, IncompleteLeader, Index, ReadLog, SendSnapshot, Status, Write,
@@ -17,8 +19,6 @@ use crate::local::{LocalOutbox, MemoryLog};
 use crate::machine::Machine;
 use crate::storage::ProgressNote;
 use crate::transport::Outbox;
-use quorate_node::apply::ApplyTask;
-use quorate_node::driver::{DriverInput, Failure, Ports};
 
 /// Work for the log thread.
 pub(crate) enum LogWork {

@@ -12,11 +12,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use quorate_node::apply::{BackgroundWork, QueryFailure, ReleasedQueries, Respond};
 
 use super::requests::{Asker, NoAnswer};
 use crate::config::Config;
 use crate::machine::Machine;
-use quorate_node::apply::{BackgroundWork, QueryFailure, ReleasedQueries, Respond};
 
 pub(super) struct QueryPool<M: Machine> {
     state: Mutex<State<M>>,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_node::driver::DriverInput;
 use quorate_raft::{EntryId, Envelope, NodeId, ReadLog, SnapshotSent};
 
 use super::mailbox::Amount;
@@ -13,7 +14,6 @@ use crate::error::Stopped;
 use crate::machine::Machine;
 use crate::queue::Queue;
 use crate::transport::Deliver;
-use quorate_node::driver::DriverInput;
 
 /// The queue of each thread, and the signal that ends them all.
 pub(super) struct Queues<M: Machine> {

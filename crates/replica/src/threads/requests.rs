@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use quorate_node::apply::{Reading, Respond};
+use quorate_node::driver::{DriverInput, Failure};
 use tokio::sync::oneshot;
 
 use crate::machine::{Machine, TooNew};
-use quorate_node::apply::{Reading, Respond};
-use quorate_node::driver::{DriverInput, Failure};
 
 /// Waits for the response to a command.
 pub(crate) struct Proposer<M: Machine>(pub(crate) oneshot::Sender<Result<M::Response, NoResponse>>);

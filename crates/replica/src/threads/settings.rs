@@ -9,10 +9,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use quorate_node::codec::MemberContext;
 use quorate_raft::{Configuration, NodeId};
 
 use crate::config::{Config, Host, Start};
-use quorate_node::codec::MemberContext;
 
 /// The comparison that a node makes after its start.
 #[derive(Debug)]

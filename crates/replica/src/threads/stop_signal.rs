@@ -4,12 +4,13 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use quorate_node::apply::ApplyFailure;
+
 use super::inbox::Inbox;
 use crate::CommandId;
 use crate::error::Stopped;
 use crate::hang::skip_advice;
 use crate::machine::{ApplyError, Machine};
-use quorate_node::apply::ApplyFailure;
 
 /// The reason why the node ends. The first one is kept.
 pub(crate) struct StopSignal<M: Machine> {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_node::apply::{Applier, ApplyFailure};
 use quorate_node::contract::Tick;
 use quorate_raft::{RoleKind, Status};
 use tokio::sync::watch;
@@ -12,7 +13,6 @@ use super::inbox::Inbox;
 use super::requests::Asker;
 use crate::machine::Machine;
 use crate::supervision::Supervision;
-use quorate_node::apply::{Applier, ApplyFailure};
 
 pub(super) struct Supervising {
     pub(super) supervision: Arc<Supervision>,

@@ -6,6 +6,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use quorate_node::apply::{Applier, CurrentCommand, Proposers};
 use quorate_node::saver::Saver;
 use quorate_wal::DirLock;
 use tokio::sync::watch;
@@ -27,7 +28,6 @@ use crate::local::LocalStopper;
 use crate::machine::Machine;
 use crate::storage::{Backlog, Snapshots, Storage};
 use crate::transport::Transport;
-use quorate_node::apply::{Applier, CurrentCommand, Proposers};
 
 /// All threads of a node but its loop, and the resources that must outlive them.
 pub(super) struct Workers<M: Machine> {

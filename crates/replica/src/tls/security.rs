@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use quorate_node::codec::Refusal;
 use quorate_raft::NodeId;
 use quorate_tls::{
     Acceptor, Allowed, CertificateWatch, Clients, Connector, HandshakeError, PeerCertificate, Stream,
@@ -19,7 +20,6 @@ use tokio::net::TcpStream;
 use super::{AllowedPeers, KeyPairFiles, PeerTls, TlsPolicy};
 use crate::config::Plaintext;
 use crate::transport::roster::{Roster, host_of};
-use quorate_node::codec::Refusal;
 
 /// The TLS settings for both ends of a node's connections, with the certificates that it allows.
 pub(crate) struct Security {

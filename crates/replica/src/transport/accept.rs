@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_connections::{ConnectionLimiter, ConnectionLimits, ConnectionPermit, LimitReached};
+use quorate_node::codec::StreamKind;
 use quorate_node::timeouts::{ACCEPT_PAUSE, HANDSHAKE};
 use quorate_raft::NodeId;
 use tokio::net::{TcpListener, TcpStream};
@@ -17,7 +18,6 @@ use tokio::time::timeout;
 
 use super::connection::{Connection, ConnectionError};
 use super::{TransportContext, bulk, receive};
-use quorate_node::codec::StreamKind;
 
 /// The limits on connections, shared by all listening sockets.
 #[derive(Clone)]

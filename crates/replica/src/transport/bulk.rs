@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use quorate_node::codec::frame::FETCH_BYTES;
+use quorate_node::codec::{Fetch, Frame, StreamKind};
 use quorate_node::timeouts::SLOW_PEER;
 use quorate_node::transfer::{self, Out, Received, Sender, Sent, Stream, TransferError};
 use quorate_node::tuning::EXPIRE_TRANSFERS_EVERY;
@@ -18,8 +20,6 @@ use super::TransportContext;
 use super::connection::{Connection, ConnectionError};
 use super::off_loop::{OffLoop, blocking};
 use crate::config::{FIRST_GROUP, SnapshotDirection};
-use quorate_node::codec::frame::FETCH_BYTES;
-use quorate_node::codec::{Fetch, Frame, StreamKind};
 
 /// Sends a snapshot to a peer, and reports the outcome.
 pub(super) async fn send(shared: Arc<TransportContext>, request: SendSnapshot) {

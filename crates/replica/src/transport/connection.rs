@@ -12,6 +12,8 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
+use quorate_node::codec::frame::{self, MAX_FETCHED_BYTES, MAX_HANDSHAKE_BYTES};
+use quorate_node::codec::{DecodeError, Frame, Hello, Refusal, StreamKind};
 use quorate_node::managed::STATUS_REQUEST;
 use quorate_node::recovery::wire;
 use quorate_node::timeouts::{HANDSHAKE, SLOW_PEER};
@@ -30,8 +32,6 @@ use super::{TransportContext, unstated_release};
 use crate::tls::{
     CertificateWatch, HandshakeError, PeerCertificate, Security, Stream, is_plaintext, socket_of,
 };
-use quorate_node::codec::frame::{self, MAX_FETCHED_BYTES, MAX_HANDSHAKE_BYTES};
-use quorate_node::codec::{DecodeError, Frame, Hello, Refusal, StreamKind};
 
 /// The reason why a connection was not established, or ended.
 #[derive(Debug, thiserror::Error)]
@@ -366,9 +366,14 @@ impl Connection {
         {
             shared.hosts.note_caller(&contact.address, ip);
             if hello.release.is_none() {
-                // A caller that cannot be asked is admitted, because it gets no message until this node has dialed it.
                 let found = unstated_release::find(shared, hello.from, hello.start, &contact.address).await;
-                hello.release = found.ok().flatten();
+                let found = found.map_err(|error| {
+                    Refusal::because(format!(
+                        "cannot ask the caller at {} for its release: {error}",
+                        contact.address
+                    ))
+                });
+                hello.release = self.refuse_unless(found).await?;
             }
         }
         let welcome = self.refuse_unless(shared.check_hello(&hello).await).await?;

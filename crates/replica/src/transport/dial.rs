@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_node::codec::StreamKind;
 use quorate_node::roster::shares_address;
 use quorate_node::storage::AtAddress;
 use quorate_raft::NodeId;
@@ -16,7 +17,6 @@ use super::send_queue::SendQueue;
 use super::{TransportContext, sending};
 use crate::error::Stopped;
 use crate::startup::Severity;
-use quorate_node::codec::StreamKind;
 
 /// Sends the messages in `lane` to the peer `to`, and reconnects as needed, until the task is aborted.
 ///

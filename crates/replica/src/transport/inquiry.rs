@@ -8,6 +8,8 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use quorate_node::codec::frame::{ClusterId, MAX_BODY_BYTES};
+use quorate_node::codec::{Frame, Inquiry, Introduction, Refusal};
 use quorate_node::startup::Introduced;
 use quorate_node::timeouts::HANDSHAKE;
 use quorate_raft::NodeId;
@@ -22,8 +24,6 @@ use crate::PeerDialer;
 use crate::config::Config;
 use crate::storage::AtAddress;
 use crate::tls::{Security, TlsError};
-use quorate_node::codec::frame::{ClusterId, MAX_BODY_BYTES};
-use quorate_node::codec::{Frame, Inquiry, Introduction, Refusal};
 
 /// The reason why a node that is to join does not learn its id.
 #[derive(Debug, thiserror::Error)]
@@ -111,8 +111,7 @@ pub(super) async fn find_start(shared: &TransportContext, peer: NodeId, address:
     match timeout(CALL_BACK, asking).await {
         Ok(Ok(answer)) if answer.cluster == shared.identity.cluster => match answer.start {
             Some((node, name)) if node == peer => AtAddress::Start(name),
-            Some(_) => AtAddress::Nobody,
-            None => AtAddress::Unknown,
+            Some(_) | None => AtAddress::Nobody,
         },
         _ => AtAddress::Nobody,
     }

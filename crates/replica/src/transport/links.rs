@@ -10,14 +10,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_node::codec::StartRecord;
+use quorate_node::codec::frame::MAX_REPORT_BYTES;
 use quorate_node::health::ReportGeneration;
 use quorate_raft::NodeId;
 use tokio::sync::watch;
 
 use super::connection::Connection;
 use super::roster::Roster;
-use quorate_node::codec::StartRecord;
-use quorate_node::codec::frame::MAX_REPORT_BYTES;
 
 /// The links to all peers.
 pub(crate) struct Links {

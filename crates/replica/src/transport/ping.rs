@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
+use quorate_node::codec::Frame;
 use tokio::time::Instant;
 
 use super::connection::ConnectionError;
-use quorate_node::codec::Frame;
 
 /// The pings on one stream.
 pub(super) struct Pings {

@@ -3,6 +3,8 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use quorate_node::codec::Frame;
+use quorate_node::codec::frame::{MAX_BODY_BYTES, MAX_HANDSHAKE_BYTES};
 use quorate_node::link::{ReadPosition, ReceiptPace};
 use quorate_node::tuning::until_next_beat;
 use quorate_raft::{Envelope, Message, NodeId};
@@ -12,8 +14,6 @@ use super::TransportContext;
 use super::connection::{Connection, ConnectionError};
 use super::sending::TICKS;
 use super::signals::REPORT_EVERY;
-use quorate_node::codec::Frame;
-use quorate_node::codec::frame::{MAX_BODY_BYTES, MAX_HANDSHAKE_BYTES};
 
 /// Receives messages until the connection ends, and tells the sender how far they have arrived.
 pub(super) async fn messages(

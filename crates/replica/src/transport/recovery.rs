@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use quorate_node::codec::Frame;
 use quorate_node::recovery::wire::{MAX_RESPONSE_BYTES, Request, Response};
 use rustix::io::Errno;
 use tokio::net::TcpStream;
@@ -12,7 +13,6 @@ use super::connection::{Connection, ConnectionError};
 use super::reach::{Hosts, Unreached};
 use super::roster::host_of;
 use crate::tls::Security;
-use quorate_node::codec::Frame;
 
 /// The reason why a recovery request has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

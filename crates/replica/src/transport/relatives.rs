@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_node::codec::{Inquiry, Introduction};
 use quorate_node::roster::address_of;
 use quorate_node::storage::ancestry::Ancestry;
 use quorate_node::succession::{Claim, Discovery, Provenance};
@@ -16,7 +17,6 @@ use tokio::time::timeout;
 use super::connection::Connection;
 use super::{LinkState, LinkStep, TransportContext, inquiry};
 use crate::error::Stopped;
-use quorate_node::codec::{Inquiry, Introduction};
 
 /// Runs until the node stops.
 pub(super) async fn watch(shared: Arc<TransportContext>) {

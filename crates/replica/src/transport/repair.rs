@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use quorate_node::codec::{Fetch, Frame};
 use quorate_node::transfer::{Answer, Goal, Next, Search};
 use quorate_node::tuning::{COPY_SILENCE, COPY_TIMEOUT};
 use quorate_raft::NodeId;
@@ -14,7 +15,6 @@ use super::connection::ConnectionError;
 use super::{TransportContext, bulk};
 use crate::machine::segments::Wanted;
 use crate::threads::Fetcher;
-use quorate_node::codec::{Fetch, Frame};
 
 /// Records that a thread waits for.
 pub(super) struct Request {

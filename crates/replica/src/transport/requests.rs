@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_node::codec::frame::MAX_BODY_BYTES;
+use quorate_node::codec::{Frame, Refusal};
 use quorate_node::storage::ancestry::Ancestry;
 use quorate_node::timeouts::SLOW_PEER;
 use quorate_raft::NodeId;
@@ -24,8 +26,6 @@ use crate::recovery::Gate;
 use crate::replica::Replica;
 use crate::tls::Security;
 use crate::{Config, PeerDialer};
-use quorate_node::codec::frame::MAX_BODY_BYTES;
-use quorate_node::codec::{Frame, Refusal};
 
 impl<M: Machine> Replica<M> {
     /// Sends a request to the program on another member, and returns its response. The caller sets the time limit.

@@ -7,6 +7,8 @@
 
 use std::sync::Arc;
 
+use quorate_node::codec::Frame;
+use quorate_node::codec::frame::{self, MAX_HANDSHAKE_BYTES};
 use quorate_node::link::Backlog;
 use quorate_raft::{Envelope, NodeId};
 use tokio::task::JoinSet;
@@ -16,8 +18,6 @@ use super::connection::{Connection, ConnectionError, Exchanged};
 use super::ping::Pings;
 use super::send_queue::SendQueue;
 use super::{TransportContext, signals};
-use quorate_node::codec::Frame;
-use quorate_node::codec::frame::{self, MAX_HANDSHAKE_BYTES};
 
 /// Sends the messages in `lane` until the connection ends, and returns the reason.
 pub(super) async fn run(

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_node::codec::{Frame, StreamKind, frame};
 use quorate_node::health::ReportPace;
 use quorate_raft::NodeId;
 
@@ -14,7 +15,6 @@ use super::TransportContext;
 use super::connection::{Connection, ConnectionError, Exchanged};
 use super::dial::Backoff;
 use super::send_queue::SendQueue;
-use quorate_node::codec::{Frame, StreamKind, frame};
 
 /// Keeps a stream of signals to a peer. Returns if the link seems cut, so that the stream of messages is replaced too.
 pub(super) async fn run(

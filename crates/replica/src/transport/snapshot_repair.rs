@@ -14,6 +14,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use quorate_node::admission::Admission;
+use quorate_node::codec::{Fetch, Frame};
 use quorate_node::founding::Founding;
 use quorate_node::timeouts::SLOW_PEER;
 use quorate_node::transfer::{Answer, Goal, Next, Outcome, Receiver, Search};
@@ -27,7 +28,6 @@ use super::{Deliver, PeerListener, Transport, TransportContext, TransportParts, 
 use crate::config::Config;
 use crate::error::{StartError, Stopped};
 use crate::storage::SnapshotRepair;
-use quorate_node::codec::{Fetch, Frame};
 
 /// Asks the other members until one has sent a snapshot, or the timeout ends. Blocks meanwhile.
 pub(crate) fn fetch(

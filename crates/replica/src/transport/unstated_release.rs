@@ -6,7 +6,7 @@
 //! |---|---|
 //! | Answers an inquiry without a provenance | 0.2.1 or older |
 //! | Sends a recovery report | The one in the report |
-//! | Refuses to send a report, as an application with a fixed list of peers does | 0.2.2 or 0.2.3, so it is admitted |
+//! | Sends no report, as an application with a fixed list of peers does | 0.2.2 or 0.2.3, so it is admitted |
 
 use std::collections::BTreeMap;
 
@@ -22,9 +22,9 @@ use super::inquiry::{self, CALL_BACK};
 
 /// The release of each peer that was asked, with the name of the run that answered.
 #[derive(Default)]
-pub(super) struct KnownReleases(Mutex<BTreeMap<NodeId, (u64, Release)>>);
+pub(super) struct KnownReleases(Mutex<BTreeMap<NodeId, (u64, Option<Release>)>>);
 
-/// Returns the release of the process at `address`, or `None` if that process does not tell.
+/// Returns the release of the process at `address`, or `None` if that process does not report it.
 pub(super) async fn find(
     shared: &TransportContext,
     peer: NodeId,
@@ -35,7 +35,7 @@ pub(super) async fn find(
     if let Some((run, release)) = known
         && start.is_some_and(|start| start.name() == run)
     {
-        return Ok(Some(release));
+        return Ok(release);
     }
 
     let asking = async {
@@ -46,7 +46,7 @@ pub(super) async fn find(
             None => Some(LAST_WITHOUT_PROVENANCE),
         };
         // The run is taken from the answer, because the caller may be another process than the one at the address.
-        if let Some(((node, run), release)) = introduction.start.zip(release)
+        if let Some((node, run)) = introduction.start
             && node == peer
         {
             shared.releases.0.lock().insert(peer, (run, release));

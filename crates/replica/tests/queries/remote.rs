@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate::raft::RoleKind;
 use quorate::{ClientConfig, ClientError, ClientOf, ClientPort, LocalNetwork};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -49,9 +49,9 @@ fn spawn_read(client: &ClientOf<Counter>, query: Query) -> JoinHandle<Result<u64
     tokio::spawn(async move { client.read_until(query, Instant::now() + TIMEOUT * 2).await })
 }
 
-/// Forwards one connection at a time, and reports `version` as the protocol version. After a message on the returned
-/// channel, the client's end stays open but silent, and the member's end is closed.
-async fn relay(member: String, version: u8) -> (String, oneshot::Sender<()>) {
+/// Forwards one connection at a time. After a message on the returned channel, the client's end stays open but silent,
+/// and the member's end is closed.
+async fn relay(member: String) -> (String, oneshot::Sender<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (freeze, frozen) = oneshot::channel();
@@ -60,17 +60,8 @@ async fn relay(member: String, version: u8) -> (String, oneshot::Sender<()>) {
         let _silent = loop {
             let (mut client, _) = listener.accept().await.unwrap();
             let mut member = TcpStream::connect(&member).await.unwrap();
-            let forward = async {
-                let mut greeting = [0; 12];
-                client.read_exact(&mut greeting).await?;
-                member.write_all(&greeting).await?;
-                member.read_exact(&mut greeting).await?;
-                greeting[8] = version;
-                client.write_all(&greeting).await?;
-                copy_bidirectional(&mut client, &mut member).await
-            };
             tokio::select! {
-                _ = forward => {}
+                _ = copy_bidirectional(&mut client, &mut member) => {}
                 _ = &mut frozen => break client,
             }
         };
@@ -113,7 +104,7 @@ async fn a_query_fails_over_from_a_member_without_a_quorum() {
 async fn a_lost_connection_cancels_a_running_query_and_the_client_fails_over() {
     let (node, gate) = start_alone(|_| {});
     let direct = serve(&node).await;
-    let (relayed, freeze) = relay(direct.clone(), 2).await;
+    let (relayed, freeze) = relay(direct.clone()).await;
     let client = connect(&relayed, &[direct]).await;
     let read = spawn_read(&client, Query::SlowBackground);
     gate.reached_by(1).await;
@@ -136,13 +127,4 @@ async fn dropped_reads_are_cancelled_even_if_they_fill_the_connection() {
     gate.all_cancelled().await;
     gate.open();
     assert_eq!(client.read(Query::Quick).await, Ok(1));
-}
-
-#[tokio::test]
-async fn queries_work_with_protocol_version_1() {
-    let (node, _gate) = start_alone(|_| {});
-    let (relayed, _freeze) = relay(serve(&node).await, 1).await;
-    let client = connect(&relayed, &[]).await;
-    assert_eq!(client.propose(3).await, Ok(3));
-    assert_eq!(client.read(Query::Quick).await, Ok(3));
 }

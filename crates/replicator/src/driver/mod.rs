@@ -1,6 +1,7 @@
 //! Runs the steps that [`quorate_migration::replicator`] decides.
 //!
-//! - A replicator acts only while its heartbeats succeed. Another member's takes over after they have stopped for longer.
+//! - A replicator acts only while its heartbeats succeed. Another member's takes over after they have stopped for
+//!   longer.
 //! - An operator's request raises the epoch, so the next heartbeat fails. The replicator then reads the pairing, and
 //!   starts over. It does the same after any store with an unknown outcome.
 

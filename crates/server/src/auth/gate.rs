@@ -291,8 +291,8 @@ impl Node {
         }
     }
 
-    /// The time on the wall clock of a member. `None` if it is no member, runs an earlier release, or has not been
-    /// heard since this member started.
+    /// The time on the wall clock of a member. `None` if it is no member, or has not been heard since this member
+    /// started.
     fn time_at(&self, MemberId(member): MemberId) -> Option<UnixSeconds> {
         if member == self.identity().member_id {
             return Some(own_time());

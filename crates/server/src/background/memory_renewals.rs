@@ -128,7 +128,7 @@ fn decode_request(request: &Bytes) -> Option<(Caller, Vec<LeaseId>)> {
     Some((caller, ids))
 }
 
-/// Earlier releases expect JSON, and respond to this with an error.
+/// Distinguishes these requests from the others between members, which are JSON.
 const REQUEST_PREFIX: &[u8] = b"renew";
 const MAX_REQUEST_BYTES: usize = 64 << 10;
 

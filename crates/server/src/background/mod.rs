@@ -1,10 +1,10 @@
 //! Work that nobody asks for: leases, compaction, readiness, alarms, room on the disk.
 
 pub(crate) mod alarms;
+pub(crate) mod announcement;
 pub(crate) mod beat;
 pub(crate) mod catch_up;
 pub(crate) mod compaction;
-pub(crate) mod features;
 pub(crate) mod leases;
 pub(crate) mod lost_keys;
 pub(crate) mod memory_renewals;

@@ -23,7 +23,7 @@ use quorate_kv::{Member, MemberId};
 use tokio::sync::watch;
 
 use crate::auth::bootstrap;
-use crate::background::{features, space};
+use crate::background::{announcement, space};
 use crate::config::InitialCluster;
 use crate::corruption;
 use crate::node::Node;
@@ -79,7 +79,7 @@ async fn left_alone(node: &Node) {
 async fn publish(node: &Node, own: &Member) {
     // A witness that joins learns from the log what it is, so this is asked before each attempt.
     while !node.is_witness() {
-        match features::publish(node, own).await {
+        match announcement::publish(node, own).await {
             Ok(()) => {
                 space::adopt_alarm(node).await;
                 corruption::check_start(node, own).await;
@@ -89,7 +89,7 @@ async fn publish(node: &Node, own: &Member) {
                 tracing::debug!(%status, "failed to publish member attributes to the cluster; retrying")
             }
         }
-        tokio::time::sleep(features::PUBLISH_AGAIN_AFTER).await;
+        tokio::time::sleep(announcement::PUBLISH_AGAIN_AFTER).await;
     }
     // A witness proposes nothing and has no state that could be outdated, and its name was set when it was added.
     let _ = node.watch_raft().wait_for(|status| status.leader.is_some()).await;

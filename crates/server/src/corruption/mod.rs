@@ -25,7 +25,7 @@ use quorate_kv::{Alarm, AlarmAction, AlarmKind, Caller, CheckReason, Command, Me
 use tonic::Status;
 
 use self::comparison::{Agreement, Comparison};
-use crate::background::features::{announce, appliers};
+use crate::background::announcement::{announce, appliers};
 use crate::node::Node;
 
 /// The schedule on which members compare their states.

@@ -11,7 +11,7 @@ use self::Source::{Keyspace, Member, Raft, Watches};
 use super::features::FeatureGauges;
 use super::peers::Hex;
 use super::register::{Labels, family, gauge};
-use crate::background::features::minor;
+use crate::background::announcement::minor;
 use crate::keyspace::machine::KeyspaceStats;
 use crate::migration::diagnosis;
 use crate::node::Node;

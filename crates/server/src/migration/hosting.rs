@@ -16,8 +16,8 @@ use quorate::health::Cause;
 use tokio::sync::{Mutex, mpsc, watch};
 
 use super::state::State;
+use crate::background::announcement::appliers;
 use crate::background::beat::next_beat;
-use crate::background::features::appliers;
 use crate::connection::binding::Listener;
 use crate::connection::calls::RequestHandler;
 use crate::node::Node;

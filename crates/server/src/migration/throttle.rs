@@ -11,7 +11,7 @@ use quorate_kv::{Caller, Command, Revision};
 use tokio::sync::{Mutex, Semaphore};
 use tonic::Status;
 
-use crate::background::features::appliers;
+use crate::background::announcement::appliers;
 use crate::node::Node;
 
 /// The queue of delayed writes.

@@ -162,7 +162,7 @@ impl Cluster {
             Err(_elapsed) if self.node.is_managed => return Err(EtcdError::LearnerNotReady.into()),
             Err(_elapsed) => self.call_off_promotion(node).await?,
         }
-        // Only now, because a client that gives up earlier asks again. A learner of an earlier release has no mark.
+        // Only now, because a client that gives up earlier asks again.
         let _ = self.clear_promotion_mark(node).await;
         Ok(())
     }

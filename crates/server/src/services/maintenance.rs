@@ -16,7 +16,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use crate::auth::{About, session};
-use crate::background::features::minor;
+use crate::background::announcement::minor;
 use crate::corruption::finish_hash;
 use crate::keyspace::machine::Query;
 use crate::migration::access::still_loading;

@@ -178,7 +178,8 @@ impl ClusterSecret {
             block = block.replace('\n', "\r\n");
         }
 
-        // This encoding maps each byte to a character and back, so comments in any encoding keep their bytes.
+        // This encoding maps each byte to a character and back, so comments in any encoding keep their bytes. A file
+        // with a byte order mark is rewritten as UTF-8.
         let (original, encoding, _) = encoding_rs::WINDOWS_1252.decode(bytes);
         let mut lines = Vec::from_iter(original.split_inclusive('\n'));
         let old_block = before.lines().count()..lines.len() - after.lines().count();

@@ -6,9 +6,10 @@ mod top;
 pub(super) use du::Du;
 pub(super) use top::Top;
 
+use quorate_operations::terminal::output;
+
 use crate::failure::{Failure, code};
 use crate::print::{Format, Printer};
-use quorate_operations::terminal::output;
 use serde_json::Value;
 
 /// Refuses the formats that a report does not have, before anything is sent.

@@ -1,5 +1,7 @@
 //! `top`: the busiest callers and prefixes of all members, their troubles, and their memory and disks.
 
+use quorate_operations::terminal::{duration, output};
+
 use super::{check_format, columns, list, number, print, size, text};
 use crate::connection::Client;
 use crate::failure::Failure;
@@ -7,7 +9,6 @@ use crate::print::Printer;
 use crate::reports;
 use clap::Args;
 use futures::future::join_all;
-use quorate_operations::terminal::{duration, output};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -98,7 +98,8 @@ impl Record {
     }
 }
 
-/// A snapshot of a [`Typed`](crate::application::Typed) state machine. It holds the serialized state that has not been read yet.
+/// A snapshot of a [`Typed`](crate::application::Typed) state machine. It holds the serialized state that has not been
+/// read yet.
 #[derive(Debug)]
 pub struct EncodedState(pub(super) Result<Bytes, SnapshotError>);
 

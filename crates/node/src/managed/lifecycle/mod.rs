@@ -20,8 +20,8 @@
 //! - A decision to move or delete data applies only to the directory that it was made for. Mounting another volume
 //!   cancels it.
 //! - Marking data as unusable changes nothing on disk. After a crash, the process detects the reason again.
-//! - A restore builds its result in a scratch directory, and checks its preconditions again before it
-//!   installs the result.
+//! - A restore builds its result in a scratch directory, and checks its preconditions again before it installs the
+//!   result.
 
 mod blocker;
 mod contested;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_node::codec::{DecodeError, Frame};
 use quorate_node::recovery::inspect::InspectError;
 use quorate_node::recovery::wire::{Request, Response, Token};
 use quorate_node::recovery::{Duty, InstructionError, NotAdmitted, Readmission};
@@ -24,7 +25,6 @@ use crate::recovery::{Activity, CALL_TIMEOUT, Instruction, MemberReport};
 use crate::storage::StorageError;
 use crate::tls::Security;
 use crate::transport::recovery::{CallError, call};
-use quorate_node::codec::{DecodeError, Frame};
 
 /// The reason why a request is refused.
 #[derive(Debug, thiserror::Error)]

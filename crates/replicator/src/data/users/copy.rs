@@ -69,8 +69,8 @@ impl Replication<'_> {
         Ok(())
     }
 
-    /// Reads the users with their password hashes. A rollback must not depend on space for a snapshot, so
-    /// the hashes of an etcd replica may be missing. They then count as different, and are written again.
+    /// Reads the users with their password hashes. A rollback must not depend on space for a snapshot, so the hashes of
+    /// an etcd replica may be missing. They then count as different, and are written again.
     async fn read_users(&self, cluster: &Cluster) -> Result<Users> {
         if cluster.side == Side::New {
             return cluster.users_of_host().await;

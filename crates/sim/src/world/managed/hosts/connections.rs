@@ -214,10 +214,6 @@ pub(in crate::world::managed) fn call_back(
     let there = reach_address(env, cluster, admin, host, address).and_then(|at| cluster.node(at));
     let start = there
         .filter(|it| it.view().id == peer)
-        .map(|it| it.progress.start());
-    match start {
-        None => AtAddress::Nobody,
-        Some(None) => AtAddress::Unknown,
-        Some(Some(start)) => AtAddress::Start(start.name()),
-    }
+        .and_then(|it| it.progress.start());
+    start.map_or(AtAddress::Nobody, |start| AtAddress::Start(start.name()))
 }
