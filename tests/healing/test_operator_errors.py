@@ -361,7 +361,7 @@ def test_set_aside_data_repairs_corrupt_value(
 def test_old_quorum_accepts_no_writes(
     scenario: Scenario, cluster: Cluster, writer: Writer
 ) -> None:
-    """After a recovery, the lost members return with their data. The survivor then restarts."""
+    """After a recovery, the lost members return with their data and join. The survivor then restarts."""
     (survivor, *lost), _ = scenario.bootstrap()
 
     for node in lost:
@@ -371,17 +371,13 @@ def test_old_quorum_accepts_no_writes(
     old_cluster, old_revision = next(iter(writer.revisions.items()))
     scenario.start(lost)
     # The old members can only learn about the recovery while the survivor runs.
-    for node in lost:
-        wait_for_log(scenario, node, "was recovered as a new cluster from the surviving member")
-    cluster.pause(WATCH_SECONDS)
+    cluster.settle()
     survivor.kill()
     cluster.pause(2 * WATCH_SECONDS)
     assert writer.revisions[old_cluster] == old_revision, (
         "the old cluster has acknowledged writes that the new one lacks"
     )
     cluster.start(survivor)
-
-    operator_tools.recover_from(cluster, survivor)
     cluster.settle()
 
 

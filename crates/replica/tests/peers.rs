@@ -150,11 +150,10 @@ impl Line {
             let frame = self.hear().unwrap();
             *received += encoded(&frame).len() as u64;
             self.say(&Frame::Receipt { bytes: *received });
-            match frame {
-                Frame::Ping { number } => return number,
-                Frame::Message(_) => {}
-                other => panic!("{other:?}"),
+            if let Frame::Ping { number } = frame {
+                return number;
             }
+            assert!(matches!(frame, Frame::Message(_)), "{frame:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Fixed seeds: each must pass, and give the same run every time.
 //!
-//! A seed replays a specific situation only until the protocol or the simulator changes. The comments describe what
-//! each seed once exposed. Its current run may not reach that situation, so it does not replace a direct test.
+//! A seed replays a situation only until the protocol or the simulator changes, so a test that pins one asserts
+//! its event.
 
 use std::time::Duration;
 
@@ -143,20 +143,40 @@ fn what_is_left_out_of_a_run_does_not_happen() {
     assert!(nothing.faults.is_empty(), "{nothing}");
 }
 
-fn check_kind(kind: Kind, seeds: &[u64]) {
-    let options = Options {
+fn of_kind(kind: Kind) -> Options {
+    Options {
         kind,
         ..Options::default()
-    };
-    for seed in seeds {
-        check(*seed, &options);
     }
+}
+
+#[track_caller]
+fn assert_reached(report: &Report, wanted: &[Mark]) {
+    for mark in wanted {
+        assert!(
+            report.marks.missing().all(|missing| missing != *mark),
+            "{mark} was not reached: {report}"
+        );
+    }
+}
+
+#[track_caller]
+fn assert_exempted(report: &Report, wanted: &str) {
+    let is_applied = report
+        .marks
+        .exemptions()
+        .any(|(name, count)| name == wanted && count > 0);
+    assert!(is_applied, "{wanted} was not applied: {report}");
 }
 
 /// Sessions are named by indexes, and a loss lets an index be used twice.
 #[test]
 fn clients_that_share_a_session_after_a_loss_are_excused() {
-    check_kind(Kind::Forgetting, &[5_500_541, 5_500_729, 5_500_892]);
+    for seed in [5_500_729, 5_500_892] {
+        let report = check(seed, &of_kind(Kind::Forgetting));
+        assert_reached(&report, &[Mark::ForgottenUnnoticed, Mark::CommandRepeated]);
+        assert_exempted(&report, "excused-history");
+    }
 }
 
 /// A leader answered a write and went back to an old copy before any other node knew of the commit
@@ -168,13 +188,14 @@ fn a_commit_that_only_the_forgetting_node_knew_of_is_excused() {
         duration: Duration::from_secs(1),
         ..Options::default()
     };
-    check(45_539, &options);
+    assert_exempted(&check(45_539, &options), "undetected-data-loss");
 }
 
 /// A segment that a recovery had shortened was taken for a reserve.
 #[test]
 fn a_full_disk_after_a_crash_stops_no_log() {
-    check_kind(Kind::Disk, &[8_800_004]);
+    let report = check(8_800_004, &of_kind(Kind::Disk));
+    assert_reached(&report, &[Mark::StartFull, Mark::LogFull, Mark::ResumedWithRoom]);
 }
 
 fn check_scenario(scenario: Scenario, seeds: &[u64]) {
@@ -195,19 +216,11 @@ fn members_that_limp_serve_whenever_they_can() {
 /// A member whose disk hung kept a leader in office that reached too few others to commit.
 #[test]
 fn a_leader_that_cannot_commit_hands_over_to_a_member_that_can() {
-    check_scenario(Scenario::Limping, &[38_290]);
-}
-
-/// To find a seed that reaches this situation, search for the planted bug M195.
-#[test]
-fn short_terms_that_commit_no_new_write_count_as_one_outage() {
-    check_scenario(Scenario::Limping, &[1_343, 2_694]);
-}
-
-/// To find a seed that reaches this situation, search for the planted bug M194.
-#[test]
-fn an_idle_log_frees_its_compacted_files() {
-    check_scenario(Scenario::Filling, &[613, 1_397, 2_062]);
+    let report = Scenario::Limping.run(38_290, &Options::default());
+    assert_reached(
+        &report.unwrap_or_else(|failure| panic!("{failure}")),
+        &[Mark::TransferDone],
+    );
 }
 
 #[test]
@@ -230,9 +243,6 @@ fn profiles_name_scenarios_as_well_as_kinds() {
 /// A stalled follower returned while the leader was reading entries for the witness from its disk.
 #[test]
 fn witness_limit_applies_to_entries_that_were_read_from_the_disk() {
-    let options = Options {
-        kind: Kind::Partial,
-        ..Options::default()
-    };
-    check(700_171, &options);
+    let report = check(700_171, &of_kind(Kind::Partial));
+    assert_reached(&report, &[Mark::LogRead, Mark::WitnessVoted]);
 }

@@ -60,7 +60,6 @@ marks! {
     Interleaved "interleaved" "A loop of the backup made a step between two calls of another.";
     Expired "expired" "A cluster deleted an object of its own.";
     LineageTakenOver "lineage-taken-over" "A successor closed the lineage of another cluster.";
-    LeaseSkipped "lease-skipped" "It did so before the lease had expired, because the other cluster had no quorum.";
     BucketEmptied "bucket-emptied" "All objects were deleted.";
     BucketSwapped "bucket-swapped" "The URL led to another backup location for a while.";
     BucketMoved "bucket-moved" "The operator copied the backup, and changed its URL to the copy.";

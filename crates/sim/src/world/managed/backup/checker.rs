@@ -230,9 +230,6 @@ impl ContinuousBackup {
         let is_living = has_lease || has_lively_leader && !self.ledger.has_copy;
         let closes = !change.is_deletion && number.is_some() && self.ledger.heirs.contains_key(by);
         env.reach_healing(HealingMark::LineageTakenOver);
-        if is_fenced && env.now() < heard + LEASE {
-            env.reach_healing(HealingMark::LeaseSkipped);
-        }
         ServiceRule::BackupHasOwner.require(closes && !is_living, || {
             format!(
                 "cluster {by} modified backup object {name}, which belongs to cluster {owner} (last active \
