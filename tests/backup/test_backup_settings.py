@@ -86,8 +86,8 @@ def test_ambiguous_key_file_is_rejected(scenario: Scenario) -> None:
     start = [str(scenario.binary), "start", "--data-dir", str(node.data), *node.listen_flags()]
     start += ["--backup-url", cluster.store.url, "--backup-key-file", str(cluster.key)]
     for content, words in (
-        (f"{secrets.token_hex(32)}  # since January\n{secrets.token_hex(32)}\n", "line 1 has a comment"),
-        ("# production\nop://Production/Quorate/BackupKey\n", "line 2 is an unresolved reference"),
+        (f"{secrets.token_hex(32)}  # since January\n{secrets.token_hex(32)}\n", "line 1 is not a random key"),
+        ("# production\nop://Production/Quorate/BackupKey\n", "line 2 is not a random key"),
     ):
         cluster.key.write_text(content)
         assert_command_fails(cluster, start, "backup.key", words)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from launcher import Node, TIMEOUT_SECONDS, Cluster, Json
+from launcher import TIMEOUT_SECONDS, Cluster, Json, Node
 
 
 @dataclass

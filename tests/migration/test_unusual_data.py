@@ -100,16 +100,17 @@ def test_check_fails_until_etcd_accepts_the_largest_revision(single: Migration) 
     assert_same_data(single)
 
 
-def test_check_fails_while_etcd_has_a_reserved_role(single: Migration) -> None:
-    member = single.etcd.listed[0]
-    member.call("auth/role/add", {"name": "quorate-follower"})
-    single.wait_for_log(single.quorate.listed[0], "are reserved")
+def test_etcd_that_an_earlier_release_has_fenced_is_not_replicated(with_passwords: Migration) -> None:
+    migration = with_passwords
+    migration.etcd.listed[0].call("auth/role/add", {"name": "quorate-follower"})
+    member = migration.quorate.listed[0]
+    member.stop()
+    migration.start(member)
+    migration.wait_for_log(member, "etcd is fenced by `quorate ctl follow`")
 
-    assert [error["kind"] for error in preflight_errors(single)] == ["blocked"]
-
-    member.call("auth/role/delete", {"role": "quorate-follower"})
-    single.wait_until_ready()
-    single.cutover()
+    migration.etcd.listed[0].call("auth/role/delete", {"role": "quorate-follower"})
+    migration.wait_until_ready()
+    migration.cutover()
 
 
 def test_repeated_permission_is_merged_and_can_be_narrowed(with_passwords: Migration) -> None:

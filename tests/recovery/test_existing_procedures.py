@@ -1,6 +1,5 @@
 """Manual and automatic restores and returning members neither lose writes nor hide split brain."""
 
-import re
 import shutil
 import signal
 import subprocess

@@ -4,7 +4,6 @@ import json
 import shutil
 import time
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 from deployment import Deployment

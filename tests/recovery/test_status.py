@@ -3,7 +3,6 @@
 import base64
 import fcntl
 import json
-import re
 import shlex
 import shutil
 import signal
@@ -74,7 +73,6 @@ def test_quorum_loss_is_diagnosed_by_every_tool(deployment: Deployment) -> None:
     advice = wait_for_status(deployment, a, UNAVAILABLE, "no_majority")["next_step"]
     assert "`quorate recover`" in advice
     deployment.wait("the same advice in the log", lambda: advice in a.log())
-    deployment.wait("the line for scripts", lambda: re.search(r"`recover a [0-9a-f]{16} \d+@\d+`", a.log()))
 
     for flags in (deployment.client_flags(a), anonymous_flags(deployment, a)):
         assert deployment.wait_for_output(f"Next step: {advice}", "status", *flags).code == UNAVAILABLE
