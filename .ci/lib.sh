@@ -151,7 +151,7 @@ needs_python() {
     shift
     python3 -c 'import ensurepip' 2>/dev/null || debian python3-venv || true
     python3 -m venv "$venv" || skip "python3 -m venv does not work" || return
-    check "pip installs $*" timeout 300 "$venv/bin/pip" install --quiet --disable-pip-version-check "$@"
+    check "pip installs $*" timeout 900 "$venv/bin/pip" install --quiet --disable-pip-version-check "$@"
 }
 
 # Sets $venv to an environment with pytest: the step's own if it has one, and otherwise one that all steps share.

@@ -21,7 +21,7 @@ from migration_checks import (
 )
 from migration_clients import writing
 from migration_data import add_application_user, grant_leases, has_key, lease_ids
-from situations import write_all_shapes
+from revision_shapes import write_all_shapes
 
 GO_SOURCES = Path("/usr/share/gocode")
 

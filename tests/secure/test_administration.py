@@ -31,7 +31,7 @@ def test_hand_edited_file_starts_and_rotates(secure):
     with socket.create_connection((a.host, CLIENT_PORT)) as connection:
         tls_context(secure.admin).wrap_socket(connection, server_hostname="x.db.test").close()
     secure.retry("secret", "rotate")
-    assert "Zürich" in secure.file.read_text(encoding="utf-8")
+    assert b"= 7d # Z\xfcrich\n" in secure.file.read_bytes()
 
 
 def reports_cannot_restart(node):

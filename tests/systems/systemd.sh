@@ -120,6 +120,7 @@ reinstall() {
 admin_value() { value --credentials admin/credentials.conf; }
 anonymous_code() { quorate ctl --dial-timeout 10s --command-timeout 10s get key >/dev/null 2>&1; echo $?; }
 backup_has_write() {
+    rm -f secure.db
     quorate backup restore /srv/secure --key-file cluster.conf --revision "$1" --file secure.db >/dev/null 2>&1 && echo yes
 }
 

@@ -24,12 +24,12 @@
 //!
 //! 1. Open a [`Storage`](storage::Storage) on any [`Disk`](quorate_wal::Disk). [`Member::start`](member::Member::start)
 //!    makes the other parts from what it has found.
-//! 2. Give the [`Driver`] its inputs with [`Driver::handle`], and then call [`Driver::flush`]. It passes the work to
-//!    your [`Ports`], which must not block.
+//! 2. Give the [`Driver`](driver::Driver) its inputs with [`handle`](driver::Driver::handle), and then call
+//!    [`flush`](driver::Driver::flush). It passes the work to your [`Ports`](driver::Ports), which must not block.
 //! 3. Carry out each kind of work in the order in which it came; different kinds may overtake each other. Report what
-//!    has finished as a [`DriverInput`].
-//! 4. Report a write as [`Persisted`](DriverInput::Persisted) only after [`Storage::sync`](storage::Storage::sync)
-//!    has returned. Others rely on it.
+//!    has finished as a [`DriverInput`](driver::DriverInput).
+//! 4. Report a write as [`Persisted`](driver::DriverInput::Persisted) only after
+//!    [`Storage::sync`](storage::Storage::sync) has returned. Others rely on it.
 //! 5. Stop after the first error of storage or of the machine, and acknowledge nothing more. Start again from the
 //!    disk.
 //!

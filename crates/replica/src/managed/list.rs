@@ -156,7 +156,7 @@ impl ListFile {
         if length as u64 > MAX_BYTES {
             return Err(FileProblem::TooLarge);
         }
-        (self.extract)(&quorate_tls::decode_text(&bytes)).map_err(FileProblem::Invalid)
+        (self.extract)(&encoding_rs::UTF_8.decode(&bytes).0).map_err(FileProblem::Invalid)
     }
 }
 
