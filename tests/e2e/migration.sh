@@ -450,7 +450,7 @@ recover_quorate() {
 }
 
 return_to_etcd() {
-    rm -r "$scratch"/[123]/var/lib/etcd/default.old
+    rm -r "$scratch"/[123]/{var/lib/etcd/default.old,quorate.db}
     section "From Quorate to etcd"
 }
 

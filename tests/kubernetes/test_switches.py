@@ -96,7 +96,7 @@ def test_cutovers_lose_nothing_and_rebuild_no_watch_cache(machine: Machine, migr
 
 def cut_over_under_load(migration: Migration, api_log: Path, rounds: int, rate: int, cleanup: ExitStack) -> None:
     sources = {"cutover": migration.quorate.listed[0], "rollback": private(migration.etcd.listed[0])}
-    first = verified_status(migration)
+    first = migration.wait_until_verified()
     builds = cache_builds()
     log_start = len(api_log.read_text())
     leased = leased_keys(migration)
@@ -121,8 +121,8 @@ def cut_over_under_load(migration: Migration, api_log: Path, rounds: int, rate: 
 
     load.print_times(spans)
     print(f"the API server has compacted {compactions(migration) - compacted} times")
-    last = verified_status(migration)
-    quorate_keys, etcd_keys = (key_versions(node, last["equalRevision"]) for node in sources.values())
+    last = migration.wait_until_verified()
+    quorate_keys, etcd_keys = (key_versions(node, last) for node in sources.values())
     assert quorate_keys == etcd_keys
     written = sorted(
         (key["mod_revision"], base64.b64decode(key["key"]).decode().split("/")[-1])
@@ -137,10 +137,11 @@ def cut_over_under_load(migration: Migration, api_log: Path, rounds: int, rate: 
     assert not cache_builds() - builds, "the metrics report a rebuilt watch cache"
     assert not REBUILD.findall(api_log.read_text()[log_start:]), "the log reports a rebuilt watch cache"
     assert not leased - leased_keys(migration), "leases were lost"
-    assert last["equalSince"] == first["equalSince"], "the clusters were not equal throughout"
+    logs = "".join(node.whole_log() for node in migration.quorate.listed)
+    assert "migration_diverged" not in logs, "the clusters were not equal throughout"
     for node in sources.values():
         with pytest.raises(Unanswered, match="has been compacted"):
-            node.call("kv/range", {"key": encode("any"), "revision": first["equalRevision"]})
+            node.call("kv/range", {"key": encode("any"), "revision": first})
 
 
 def call(path: str, body: Json | None = None) -> str:
@@ -227,11 +228,6 @@ class Load:
 def ctl(migration: Migration, *words: str) -> Output:
     """Runs a command at etcd's original addresses, which lead to the source."""
     return migration.run("ctl", *migration.client_flags(*migration.etcd.listed), "--command-timeout=2m", *words)
-
-
-def verified_status(migration: Migration) -> Json:
-    migration.wait_until_verified()
-    return migration.wait_for_success("ctl", "follow", "status", "-w", "json").json
 
 
 def stored(migration: Migration, prefix: str) -> list[Json]:

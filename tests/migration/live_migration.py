@@ -222,15 +222,19 @@ class Migration:
     def wait_until_ready(self) -> None:
         self.wait_for_success("migrate", "check")
 
-    def wait_until_verified(self) -> None:
-        """Waits until the replicator has no problem, and has compared everything that clients have written so far."""
+    def wait_until_verified(self) -> int:
+        """Waits until the replicator has compared everything that clients have written so far. Returns that revision."""
         goal = self.revision(next(member for member in self.etcd.listed if member.process))
 
-        def is_verified() -> bool:
-            status = self.wait_for_success("ctl", "follow", "status", "-w", "json").json
-            return status["equalRevision"] >= goal and not status["switching"]
+        def verified_revision() -> int | None:
+            # The check also reports the revision if it fails, as it does without proxies.
+            output = self.run("migrate", "check", "-w", "json", *self.client_flags(), code=None)
+            if not output.stdout:
+                raise Unanswered(output.stderr)
+            revision: int = output.json["verifiedRevision"] or 0
+            return revision if revision >= goal else None
 
-        self.wait(f"revision {goal} to be verified", is_verified, every=0.3)
+        return self.wait(f"revision {goal} to be verified", verified_revision, every=0.3)
 
     def header(self, node: Node) -> Json:
         """The header of a linearizable read, which has the revision and the ID of the cluster that answered."""

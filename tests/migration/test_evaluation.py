@@ -131,8 +131,8 @@ def test_nothing_is_served_before_the_first_load(new_migration: Callable[..., Mi
         for method, body in requests:
             with pytest.raises(Unanswered):
                 anonymous.call(method, body)
-        # `follow status` reads the state of the migration, which includes the proxies' secret.
-        for command in (["ctl", "follow", "status"], ["snapshot", "save", migration.folder / "early.db"]):
+        # `migrate check` reads the state of the migration, which includes the proxies' secret.
+        for command in (["migrate", "check"], ["snapshot", "save", migration.folder / "early.db"]):
             output = migration.run(*command, "--endpoints", quorate.client_url, code=None)
             assert output.code != 0
             assert not output.stdout

@@ -87,8 +87,6 @@ def test_commands_reject_wrong_arguments(new_migration: Callable[..., Migration]
     assert "typo" in migration.migrate("cutover", "--yes", "--abandon", "typo", code=PREFLIGHT_FAILED).text
     assert "--data-dir" in migration.migrate("rollback", "--force", code=2).text
     assert "proxy" in migration.migrate("rollback", "--force", "--data-dir", quorate.data, code=1).text
-    switch = ["ctl", "follow", "switch", "--to", "new", "--old", etcd.client_url, *migration.client_flags()]
-    assert "quorate migrate" in migration.run(*switch, code=None).text
 
     assert_served_by_etcd(migration)
     migration.wait_until_ready()

@@ -102,15 +102,14 @@ def test_check_fails_until_etcd_accepts_the_largest_revision(single: Migration) 
 
 def test_etcd_that_an_earlier_release_has_fenced_is_not_replicated(with_passwords: Migration) -> None:
     migration = with_passwords
-    migration.etcd.listed[0].call("auth/role/add", {"name": "quorate-follower"})
-    member = migration.quorate.listed[0]
-    member.stop()
-    migration.start(member)
-    migration.wait_for_log(member, "etcd is fenced by `quorate ctl follow`")
+    migration.start_etcd()
+    etcd, quorate, _ = migration.machine(0)
+    etcd.call("auth/role/add", {"name": "quorate-follower"})
+    migration.start_replica(quorate)
+    migration.wait_for_log(quorate, "etcd is fenced by `quorate ctl follow`")
 
-    migration.etcd.listed[0].call("auth/role/delete", {"role": "quorate-follower"})
-    migration.wait_until_ready()
-    migration.cutover()
+    etcd.call("auth/role/delete", {"role": "quorate-follower"})
+    migration.wait_until_verified()
 
 
 def test_repeated_permission_is_merged_and_can_be_narrowed(with_passwords: Migration) -> None:
