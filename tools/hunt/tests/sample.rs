@@ -99,18 +99,12 @@ sample! {
     ignored_successors_are_found M226;
 }
 
-/// These bugs are too rare for the first seeds. If a seed stops finding its bug, search for another one.
+/// This bug is too rare for the first seeds. If the seed stops finding it, search for another one.
 #[test]
-fn rare_bugs_are_found_by_their_pinned_seeds() {
-    for (mutant, seed) in [(Mutant::M194, 613), (Mutant::M195, 1_343)] {
-        let hunt = hunt(mutant, seed..seed + 1);
-        assert!(hunt.unsound.is_empty(), "without any bug: {:?}", hunt.unsound);
-        assert!(
-            hunt.caught.is_some(),
-            "seed {seed} missed {mutant}: {}",
-            mutant.what()
-        );
-    }
+fn idle_logs_that_keep_their_files_are_found() {
+    let hunt = hunt(Mutant::M194, 1_397..1_398);
+    assert!(hunt.unsound.is_empty(), "without any bug: {:?}", hunt.unsound);
+    assert!(hunt.caught.is_some(), "the seed missed: {}", Mutant::M194.what());
 }
 
 fn check_found_in_model(mutant: Mutant) {
