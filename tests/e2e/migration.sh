@@ -530,7 +530,7 @@ lone_etcd() {
     until etcdctl endpoint health >/dev/null 2>&1; do sleep 1; done
 }
 
-restore() { quorate snapshot restore "$1" --data-dir "$scratch/$2" --skip-hash-check 2>&1; }
+restore() { quorate snapshot restore "$1" --data-dir "$scratch/$2" --skip-hash-check --bump-revision 0 2>&1; }
 
 after_a_crash() {
     local n db=$scratch/lone.etcd/member/snap/db

@@ -282,7 +282,11 @@ fn complete_start(
 
 /// The message for someone who leaves out `ctl`, as in `quorate put`.
 fn misplaced(command: &clap::Command, words: &[OsString]) -> Option<String> {
-    let inner = command.find_subcommand("ctl")?.find_subcommand(words.get(1)?)?;
+    // `member` and `snapshot` exist in both places, and the unknown word then follows them.
+    let word = words
+        .get(1)
+        .filter(|word| command.find_subcommand(word).is_none())?;
+    let inner = command.find_subcommand("ctl")?.find_subcommand(word)?;
     let name = inner.get_name();
     Some(format!(
         "`{name}` is a subcommand of `quorate ctl`; run `quorate ctl {name}` instead (see \

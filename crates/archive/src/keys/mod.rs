@@ -31,9 +31,9 @@ pub enum KeysError {
     Short,
     /// The line with this number should contain the key that encrypts, but does not.
     #[error(
-        "line {0} is not a random key of at least 32 characters, alone on its line: put the output of `openssl \
-         rand -hex 32` on the first line. If a backup was already encrypted with this file, keep the existing \
-         lines below the new key, because they are needed to decrypt that backup"
+        "line {0} is not a random key of at least 32 characters, alone on its line. If the key is further down, move \
+         it to the first line. If the file is in UTF-16, save it as UTF-8. If it has no key, put the output of \
+         `openssl rand -hex 32` on the first line, and keep the other lines, which may decrypt an existing backup"
     )]
     NotAKey(usize),
 }

@@ -639,3 +639,11 @@ fn variables_supply_the_required_flags_of_the_proxy() {
     assert_eq!(parse("state").err(), None);
     assert_refused(parse(""), &["--data-dir"]);
 }
+
+#[test]
+fn removed_commands_get_the_error_for_an_unknown_one() {
+    for line in ["snapshot downgrade", "member add", "ctl follow", "sim mutants"] {
+        let message = parse_with(&format!("quorate {line}"), &[]).err().unwrap();
+        assert!(message.contains("unrecognized subcommand"), "{line}: {message}");
+    }
+}
