@@ -120,10 +120,13 @@ class BackedCluster(Cluster):
 
         return float(self.wait(f"the lag of {node.name}", find)[1])
 
-    def finding(self, node: Node, cause: str = "backup_behind") -> str | None:
-        """The message of the member's finding with that cause."""
+    def findings(self, node: Node, cause: str = "backup_behind") -> list[str]:
+        """The messages of the findings with that cause that the member knows, in the order of the random member IDs."""
         verdict: Json = json.loads(node.request(CLIENT_PORT, "/health?verbose", None, 30)[1])["verdict"]
-        return next((each["text"] for each in verdict["findings"] if each["cause"] == cause), None)
+        return [each["text"] for each in verdict["findings"] if each["cause"] == cause]
+
+    def finding(self, node: Node, cause: str = "backup_behind") -> str | None:
+        return next(iter(self.findings(node, cause)), None)
 
     def wait_for_finding(self, node: Node, cause: str = "backup_behind") -> str:
         return self.wait(f"the finding {cause} on {node.name}", partial(self.finding, node, cause), every=0.3)

@@ -59,7 +59,7 @@ def assert_reports(cluster: BackedCluster, node: Node, *words: str) -> None:
     """Waits until the member's finding has the words, and checks that it takes writes and logs no secret."""
 
     def has_words() -> bool:
-        return all(word in (cluster.finding(node) or "") for word in words)
+        return any(all(word in text for word in words) for text in cluster.findings(node))
 
     cluster.put("despite the backup")
     cluster.wait(f"a finding of {node.name} with {words}", has_words, every=0.3)

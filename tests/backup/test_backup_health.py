@@ -67,7 +67,7 @@ def test_backup_continues_after_replacing_all_members_while_unmounted(scenario: 
         cluster.settle()
     # The last replacement has met none of the original members.
     cluster.transfer_leadership(nodes[-1])
-    assert_reports(cluster, nodes[-1], "create the subdirectory `lineage-000001`")
+    assert_reports(cluster, nodes[-1], f'member "{nodes[-1].name}"', "create the subdirectory `lineage-000001`")
     assert not list(folder.iterdir()), "a new member has written beneath the mount point"
 
     away.replace(folder)
