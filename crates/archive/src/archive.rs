@@ -26,7 +26,7 @@ use quorate_node::managed::Backup;
 pub(crate) use self::base::Base;
 pub use self::reading::{Progress, Watch};
 pub(crate) use self::reading::{ProgressMeter, bytes_of};
-pub(crate) use self::tip::{NumberedChunk, Tip, TipIdentity};
+pub(crate) use self::tip::{NumberedChunk, Tip};
 use crate::bucket::{Bucket, Creation, Object};
 use crate::error::{ArchiveError, Damage, or_damage};
 use crate::keys::Keys;

@@ -24,7 +24,6 @@ use std::time::{Duration, SystemTime};
 use quorate_node::clock::ClockReading;
 use quorate_node::health::{BackupReport, Finding, Verdict};
 use quorate_node::storage::archived::Archived;
-use quorate_node::storage::predecessor::Predecessor;
 use quorate_node::storage::{Identity, LogHold, LogReader, Snapshots, Storage};
 use quorate_raft::{EntryId, Index, Status, Term};
 use quorate_wal::Disk;
@@ -68,8 +67,6 @@ pub struct Setup {
     pub auto_restore: bool,
     /// The IDs of the member, its cluster and its data directory.
     pub identity: Identity,
-    /// The member's [seat](crate::Placement::seat), if the system can identify it.
-    pub seat: Option<u64>,
     /// The type of the state machine, which is recorded in each full backup.
     pub kind: Option<String>,
     /// The member's data directory.
@@ -101,23 +98,20 @@ impl Archiver {
     #[must_use]
     pub fn new(setup: Setup, storage: &Storage) -> Self {
         let disk = setup.disk.as_ref();
-        let url_checksum = Tracker::url_checksum(&setup.url);
+        let url_checksum = quorate_node::storage::archived::url_checksum(&setup.url);
         // Progress saved for another URL would report writes as safe that this location has never received.
         let saved = Archived::read(disk).filter(|saved| saved.url_checksum == url_checksum);
-        let first_seen_end = saved.as_ref().and_then(|saved| saved.first_seen_end);
+        let has_pending_takeover = saved.as_ref().is_some_and(|saved| saved.has_pending_takeover);
         let diverged = saved.as_ref().and_then(|saved| saved.diverged_lineage);
         let timeline = saved.map(Timeline::from).unwrap_or_default();
-        // This file only grants permission to take over another cluster's backup, so ignoring a read error is safe.
-        let predecessor = Predecessor::read(disk).ok().flatten();
-
         let settings = BackupSettings {
             retention_seconds: setup.policy.retention.as_secs(),
             // The first key encrypts. The others only decrypt, and are not compared between members.
             key: setup.archive.keys.ids().next(),
             auto_restore: setup.auto_restore,
         };
-        let mut tracker = Tracker::new(setup.url.clone(), settings, timeline, predecessor);
-        tracker.note_first_seen_end(first_seen_end);
+        let mut tracker = Tracker::new(setup.url.clone(), settings, timeline);
+        tracker.was_takeover_pending = has_pending_takeover;
         tracker.diverged = diverged.map(Lineage);
         Self {
             tracker: Mutex::new(tracker),
@@ -158,10 +152,7 @@ impl Archiver {
     /// The highest safe index and the backup status, for this member's health report.
     pub fn report(&self) -> (Index, BackupReport) {
         let tracker = self.tracker.lock();
-        (
-            tracker.timeline.safe(),
-            tracker.report(self.setup.seat, self.now()),
-        )
+        (tracker.timeline.safe(), tracker.report(self.now()))
     }
 
     /// Called at each health tick with the cluster `time`, if known. Records a restore point, reads the peers' reports
@@ -197,6 +188,7 @@ impl Archiver {
             .map(|(node, member)| (*node, member.backup));
         tracker.log_prefix.observe(reports, status, needs_after);
         self.hold.keep_after(needs_after);
+        self.hold.set_uploading(tracker.uploading_after(self.now()));
     }
 
     /// This member's health warnings about the backup, as of the last tick.
@@ -339,7 +331,6 @@ mod tests {
             policy: Policy::with_retention(DAY),
             auto_restore: false,
             identity: IDENTITY,
-            seat: None,
             kind: None,
             disk,
             clock: Box::new(move || ClockReading {

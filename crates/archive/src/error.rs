@@ -57,13 +57,15 @@ pub enum ArchiveError {
          backup volume on all members, or create the subdirectory `lineage-000001` to start a new backup"
     )]
     Vanished,
-    /// The member is waiting to confirm that the cluster that last wrote the backup has stopped, before taking over
-    /// the backup location. Contains the maximum wait in seconds.
+    /// The cluster that owns the backup location has objected to a takeover. Contains that cluster's ID.
     #[error(
-        "waiting up to {0} s to confirm that the cluster that last wrote to this backup location has \
-         stopped; if this persists, stop that cluster or give each cluster its own backup location"
+        "cluster {0:016x} is still running and writing to this backup location, so a new cluster would cause split \
+         brain: reconnect to that cluster or stop it, or give these members their own backup location"
     )]
-    Waiting(u64),
+    OwnerRunning(u64),
+    /// A recovery has given the backup location to a cluster that replaces this one.
+    #[error("a recovery has replaced this cluster, and has taken over its backup location")]
+    Replaced,
     /// More than one backup lineage (timeline) matches the restore target. Contains a description of those
     /// lineages.
     #[error(
@@ -86,7 +88,7 @@ pub enum ArchiveError {
     /// The newest backup lineage belongs to a different cluster. Contains that cluster's ID.
     #[error(
         "refusing to modify the backup of another cluster (cluster ID {0:016x}): give this cluster its \
-         own backup location; if this cluster lost its data, stop it and restore that backup"
+         own backup location, or run `quorate recover` with --keep to choose which of the two continues"
     )]
     OtherCluster(u64),
     /// The newest backup lineage contains log entries that this cluster does not have.
@@ -178,8 +180,10 @@ impl ArchiveError {
             Self::Bucket(error) => error.is_lasting,
             // `Diverged` also occurs in an ordinary failover, when the deposed leader sees entries that its successor
             // uploaded. An immediate warning would be a false alarm.
-            Self::Diverged | Self::Waiting(_) | Self::Local(_) | Self::Stopped => false,
+            Self::Diverged | Self::Local(_) | Self::Stopped => false,
             Self::Setting(_)
+            | Self::OwnerRunning(_)
+            | Self::Replaced
             | Self::Overwrites
             | Self::Vanished
             | Self::Ambiguous(_)

@@ -34,9 +34,9 @@ use crate::archive::{Archive, Base};
 use crate::bucket::{BucketError, Object};
 use crate::error::{ArchiveError, or_damage};
 use crate::head::Head;
-use crate::names::{Lineage, NUMBER_LIMIT};
+use crate::names::Lineage;
 use crate::read_back::{ReadBack, ReadStep};
-use crate::retention::{cutoff_position, expirable_lineages, expired_chunks};
+use crate::retention::{ExpirableLineage, cutoff_position, expirable_lineages, expired_chunks};
 
 /// The outcome of [`Archive::expire`].
 pub(crate) enum Expired {
@@ -64,7 +64,7 @@ pub(crate) enum ExpiryStep {
 
 /// The lineages from which this leader may delete, and all their bases. Both are sorted oldest first.
 struct Expirable {
-    lineages: Vec<Lineage>,
+    lineages: Vec<ExpirableLineage>,
     bases: Vec<Base>,
 }
 
@@ -146,7 +146,7 @@ impl Archive {
     fn expirable(&self, head: &Head) -> Result<Expirable, ArchiveError> {
         let tips = self.tips(&self.lineages()?)?;
         let mut lineages = Vec::new();
-        // The candidates are this cluster's lineages up to the head's. `None` means that another writer has closed the
+        // The candidates are the head's lineage and those before it. `None` means that another writer has closed the
         // head's lineage, or that a clone of this cluster has an open one and may need the same history.
         if let Some(candidates) = expirable_lineages(head.lineage, &tips)
             && self.has_head(head)?
@@ -155,8 +155,8 @@ impl Archive {
         }
 
         let mut bases = Vec::new();
-        for lineage in &lineages {
-            bases.extend(self.bases(*lineage)?);
+        for expirable in &lineages {
+            bases.extend(self.bases(expirable.lineage)?);
         }
         Ok(Expirable { lineages, bases })
     }
@@ -178,7 +178,7 @@ impl Archive {
     }
 
     /// Step 3, for one directory of chunks. `kept` contains all remaining bases, starting with the cutoff.
-    fn delete_logs(&self, lineages: &[Lineage], kept: &[Base]) -> Result<Expired, ArchiveError> {
+    fn delete_logs(&self, lineages: &[ExpirableLineage], kept: &[Base]) -> Result<Expired, ArchiveError> {
         let cutoff = kept.first().expect("the cutoff is always kept");
         assert!(
             cutoff.end().is_ok(),
@@ -188,8 +188,8 @@ impl Archive {
 
         // Earlier lineages have no base left, so none of their chunks can be replayed. The cutoff's lineage and later
         // ones hold the retained history, and must not be deleted whole.
-        for lineage in lineages.iter().filter(|lineage| **lineage < cutoff_lineage) {
-            if let Expired::Chunks = self.delete_log(*lineage, 0..NUMBER_LIMIT)? {
+        for earlier in lineages.iter().filter(|it| it.lineage < cutoff_lineage) {
+            if let Expired::Chunks = self.delete_log(earlier.lineage, 0..earlier.kept_from)? {
                 return Ok(Expired::Chunks);
             }
         }

@@ -74,6 +74,15 @@ impl Head {
         }
     }
 
+    /// Returns the head after `chunk`, which is the next one.
+    pub(crate) fn followed_by(self, chunk: &LogChunk) -> Self {
+        Self {
+            // Expiry waits for the previous writer's lease, which may be longer than this member's.
+            inherited_lease: self.inherited_lease,
+            ..Self::after(self.lineage, self.next.object, chunk)
+        }
+    }
+
     /// The number of the chunk from which this head was derived.
     pub(crate) fn last_chunk_number(&self) -> u64 {
         self.next

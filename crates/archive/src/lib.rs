@@ -19,13 +19,12 @@
 //! - Objects are created and deleted, but never overwritten. Conditional creation is the only lock between writers.
 //! - Only one writer can create a lineage's next chunk, and only if its own log has the lineage's last entries.
 //!   Otherwise a cluster and its clone could mix their histories.
-//! - A lineage is open until a successor closes it. A successor first waits for the previous writer's heartbeats to
-//!   stop, so a cluster restored for a test does not take over a running cluster's backup. It does not wait if the
-//!   lineage matches its own log, or if its members run in that writer's place.
+//! - A lineage is open until it is closed. Only a recovery closes another cluster's lineage, after that cluster has had
+//!   the chance to object. A cluster whose lineage was closed for a successor stops.
 //! - A base counts only once its last object exists. That object is written after all parts were read back and the log
 //!   has reached the base, so a crash during an upload leaves nothing that a restore would use.
 //! - Expiry keeps the newest base from before the retention period and everything after it, so the whole period stays
-//!   restorable. It never deletes another cluster's lineage, which may hold the only copy of that cluster's writes.
+//!   restorable. It never deletes from another cluster's open lineage, or the chunk that has closed one.
 //! - Each object's checksum covers its name, which detects misplaced objects. No object's contents can cause a panic.
 //! - A restore produces the requested state or an error, with two exceptions. If the newest lineage has no base, a
 //!   restore of the latest state may use an older lineage, which [`Replayed::skips_writes`] reports. An open lineage
@@ -37,7 +36,7 @@
 //! |---|---|
 //! | Running the backup on a member | `archiver`, `loops`, `policy` |
 //! | Uploading the log | `shipper`, `head`, `timeline`, `recent`, `log_prefix` |
-//! | Taking over from another cluster | `shipper::succession`, `placement`, `takeover` |
+//! | Taking over from another cluster | `takeover`, `standing` |
 //! | Uploading full backups | `base_manager`, `read_back` |
 //! | Deleting old history | `agreement` (whether), `retention` (what), `expiry` (in which order) |
 //! | Determining which writes are safe | `check`, `verifier`, `tracker` |
@@ -69,7 +68,6 @@ mod log_prefix;
 mod loops;
 mod names;
 mod objects;
-mod placement;
 mod policy;
 mod provenance;
 mod read_back;
@@ -78,6 +76,7 @@ mod replay;
 mod retention;
 mod retention_clock;
 mod shipper;
+mod standing;
 mod survey;
 mod takeover;
 #[cfg(test)]
@@ -93,9 +92,8 @@ pub use error::{ArchiveError, Damage};
 pub use keys::{Keys, KeysError};
 pub use loops::{BaseLoop, SaveLoop, ShipLoop};
 pub use objects::{Point, rfc3339};
-pub use placement::Placement;
 pub use policy::Policy;
 pub use replay::{Goal, Moment, Replayed, Workspace};
-pub use survey::{Catalog, Loss, Span, Survey};
+pub use survey::{Loss, Span, Survey};
 pub use takeover::Takeover;
 pub use tracker::BackupProblem;

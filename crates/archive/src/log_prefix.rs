@@ -1,9 +1,9 @@
 //! Fetches from other members the checksums of the entries just before this member's log.
 //!
 //! A leader continues a backup only if the backup's last entries are its own. A member that has just installed a
-//! snapshot lacks some of those entries. If it became the leader, it would have to wait for the backup's lease and
-//! leave a gap. So it names the entry before its log in its health reports. Its leader, or a follower if it leads,
-//! answers with the checksums that end there.
+//! snapshot lacks some of those entries. If it became the leader, it would have to start a new lineage and leave a gap.
+//! So it names the entry before its log in its health reports. Its leader, or a follower if it leads, answers with the
+//! checksums that end there.
 //!
 //! Invariants:
 //!

@@ -24,11 +24,13 @@
 mod point;
 mod wire;
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use quorate_node::codec::Incarnation;
 use quorate_node::codec::frame::ClusterId;
+use quorate_node::recovery::Successor;
 use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::entry::weight_of;
 use quorate_raft::{Entry, Index, Payload, SnapshotMeta};
@@ -36,7 +38,6 @@ use quorate_raft::{Entry, Index, Payload, SnapshotMeta};
 pub use self::point::{Point, rfc3339};
 pub(crate) use self::point::{distance, millis_of, time_at};
 use crate::names::Lineage;
-use crate::placement::Placement;
 
 /// The identity of the cluster that wrote a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,8 +48,8 @@ pub(crate) struct Writer {
     pub(crate) directories: Vec<Incarnation>,
 }
 
-/// A log chunk. Three kinds have no entries: chunk 0, which claims the lineage; an idle cluster's heartbeat; and the
-/// chunk with which a successor closes the lineage.
+/// A log chunk. Four kinds have no entries: chunk 0, which starts the lineage; an idle cluster's heartbeat; the claim
+/// of a [takeover](crate::takeover); and the chunk that closes the lineage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LogChunk {
     pub(crate) writer: Writer,
@@ -66,8 +67,7 @@ pub(crate) struct LogChunk {
     pub(crate) recent: Recent,
     /// A time at which its last point was the cluster's latest state. A restore to that time needs no later chunk.
     pub(crate) as_of: SystemTime,
-    /// The time within which a running cluster writes its next chunk. A successor waits this long before taking over,
-    /// so that it does not mistake an idle cluster for a lost one. `None` in chunks of release 0.2.0.
+    /// The time within which a running cluster writes its next chunk. `None` in chunks of release 0.2.0.
     pub(crate) lease: Option<Duration>,
     /// The successor's lineage, if this chunk closes its own.
     pub(crate) closed_for: Option<Lineage>,
@@ -77,10 +77,14 @@ pub(crate) struct LogChunk {
     /// Whether release 0.2.0 has written to this lineage. That release writes no closing chunks, so all earlier
     /// lineages count as closed.
     pub(crate) closes_earlier: bool,
-    /// In the closing chunk of an automatic restore, the restored cluster. It may have acknowledged writes.
-    pub(crate) restored_as: Option<ClusterId>,
-    /// The addresses of the writer's voters, and the seats of its members. Empty before release 0.2.3.
-    pub(crate) voters: Placement,
+    /// In the closing chunk of a takeover, the cluster that replaces the writer. It may have acknowledged writes.
+    pub(crate) successor: Option<Successor>,
+    /// In a claim, the random number of the takeover that has created it.
+    pub(crate) claim: Option<u64>,
+    /// Whether the writer's leader looks for claims while it is idle. False before release 0.3.0.
+    pub(crate) watches_for_claims: bool,
+    /// The peer addresses of the writer's voters, at which a recovery looks for it. Empty before release 0.2.3.
+    pub(crate) addresses: BTreeSet<String>,
     /// The reading of the [retention clock](crate::retention_clock). `None` before release 0.3.0.
     pub(crate) retention_clock: Option<SystemTime>,
 }
@@ -195,11 +199,37 @@ impl LogChunk {
         self.bytes_before + weight_of(&self.entries)
     }
 
-    /// Whether `after` shows where the preceding chunks end, even if they are unreadable. A closing chunk is built from
-    /// the newest readable chunk, so it omits the entries of any corrupt chunks in between. A restore that trusted it
-    /// would silently lose those writes.
+    /// Stands for the end of a lineage whose last chunks are all corrupt.
+    pub(crate) fn of_unknown_writer(highest_revision: u64) -> Self {
+        Self {
+            writer: Writer {
+                cluster: ClusterId(0),
+                directories: Vec::new(),
+            },
+            after: Index::ZERO,
+            entries: Vec::new(),
+            start: Point::at(Index::ZERO, 0, 0),
+            points: Vec::new(),
+            bytes_before: 0,
+            recent: Recent::default(),
+            as_of: SystemTime::UNIX_EPOCH,
+            lease: Some(Duration::ZERO),
+            closed_for: None,
+            highest_before: highest_revision,
+            closes_earlier: false,
+            successor: None,
+            claim: None,
+            watches_for_claims: true,
+            addresses: BTreeSet::new(),
+            retention_clock: None,
+        }
+    }
+
+    /// Whether `after` shows where the preceding chunks end, even if they are unreadable. A claim or closing chunk is
+    /// built from the newest readable chunk, so it omits the entries of any corrupt chunks in between. A restore that
+    /// trusted it would silently lose those writes.
     pub(crate) fn accounts_for_earlier_chunks(&self) -> bool {
-        self.closed_for.is_none()
+        self.closed_for.is_none() && self.claim.is_none()
     }
 
     /// An empty chunk that continues this one. It keeps the writer and `as_of`, so a successor that closes the lineage
@@ -212,7 +242,8 @@ impl LogChunk {
             start: self.reached(),
             points: Vec::new(),
             bytes_before: self.bytes_through(),
-            voters: self.voters.clone(),
+            claim: None,
+            addresses: self.addresses.clone(),
             ..*self
         }
     }

@@ -9,8 +9,8 @@
 //!
 //! Invariants:
 //!
-//! - The lease is longer than the heartbeat interval. Otherwise an idle cluster would appear to have stopped, and a
-//!   restored cluster could take over its backup location.
+//! - A leader looks for a takeover's claim at least twice within the objection window, so one slow request does not
+//!   make a running cluster look stopped.
 //! - The schedule of bases affects only cost and restore time. History expires only up to a base that is older than
 //!   the retention period, so a late base delays deletion and loses nothing.
 
@@ -52,10 +52,8 @@ impl Policy {
         }
     }
 
-    /// The time within which a running cluster writes its next log chunk. Each chunk records this value, and another
-    /// cluster waits this long before it takes over the backup location.
+    /// The time within which a running cluster writes its next log chunk. Each chunk records this value.
     pub(crate) fn lease(&self) -> Duration {
-        // The allowance is capped, so that a short heartbeat interval also gives a short wait before a takeover.
         self.heartbeat_every + self.heartbeat_every.min(ELECTION_ALLOWANCE)
     }
 
@@ -98,9 +96,17 @@ impl Policy {
     }
 }
 
+/// How often an idle leader, or a member without a leader, looks for a takeover.
+pub(crate) const WATCH_EVERY: Duration = Duration::from_secs(2);
+
+/// How long a takeover waits for a running owner to answer its claim.
+pub(crate) const OBJECTION_WINDOW: Duration = Duration::from_secs(5);
+/// The same for an automatic restore. No operator has confirmed that the owner is lost, so it outlasts an election.
+pub(crate) const UNATTENDED_OBJECTION_WINDOW: Duration = Duration::from_secs(15);
+
 /// Equal to a busy cluster's upload interval, so that an idle cluster never writes more often.
 const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
-/// Keeps an idle cluster below two billed requests per minute. A longer interval would delay takeover after a restore.
+/// Keeps an idle cluster below two uploads per minute, which cost about ten times as much as reads.
 pub(crate) const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(40);
 /// How long a leader election may delay a heartbeat.
 const ELECTION_ALLOWANCE: Duration = Duration::from_secs(10);

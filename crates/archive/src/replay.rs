@@ -26,7 +26,6 @@ use quorate_node::apply::CurrentCommand;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::contract::{CommandId, Machine};
 use quorate_node::replay::Replay;
-use quorate_node::storage::predecessor::Predecessor;
 use quorate_raft::{Configuration, EntryId};
 use quorate_segments::Segments;
 use quorate_wal::Disk;
@@ -91,8 +90,6 @@ pub struct Replayed<M: Machine> {
     /// Whether a newer lineage contains writes up to the restore target that were omitted because that lineage has
     /// no full backup to restore them from.
     pub skips_writes: bool,
-    /// The cluster whose backup location the restored cluster may take over.
-    pub predecessor: Option<Predecessor>,
     /// The highest revision that any lineage may contain, including unreadable chunks. A restored server bumps its
     /// revision above this value.
     pub highest_revision: u64,
@@ -112,8 +109,6 @@ impl Archive {
         watch: &mut Watch<'_>,
     ) -> Result<Replayed<M>, ArchiveError> {
         let lineages = self.lineages()?;
-        // The tips are read before the data. If the old cluster writes during the restore, its log then extends past
-        // the recorded tip, which stops the restored cluster from taking over a backup that is still in use.
         let tips = self.tips(&lineages)?;
         let mut histories = self.list_histories(&lineages, &tips)?;
         // Checked before filtering, so that a wrong lineage number is not reported as an empty backup.
@@ -138,7 +133,6 @@ impl Archive {
 
             state.later_lineages = lineages.last().map_or(0, |last| last.0 - state.lineage);
             state.highest_revision = self.highest_revision(&tips)?;
-            state.predecessor = predecessor_for(history.lineage, &tips);
             state.skips_writes = skips_newer_writes(goal, history.lineage, &tips);
             return Ok(state);
         }
@@ -260,22 +254,13 @@ fn latest_break(from_newer_base: Option<ArchiveError>, current: ArchiveError) ->
     }
 }
 
-/// Chooses the cluster whose backup the restored cluster may take over. `tips` is ordered newest first. The takeover
-/// itself happens later, and only if that cluster has written nothing after this tip.
-fn predecessor_for(restored: Lineage, tips: &[Tip]) -> Option<Predecessor> {
-    // The restored lineage may have been closed long ago. The oldest open lineage from there on is taken as its
-    // continuation. Any newer open lineage belongs to a competing cluster, and must be left alone.
-    let continuation = tips.iter().rfind(|tip| tip.is_open && tip.lineage >= restored);
-    // None is open if a successor crashed between closing a lineage and starting its own.
-    let tip = continuation.or(tips.first())?;
-    tip.predecessor()
-}
-
 /// Returns `true` if the operator asked for the latest state, but got an older lineage and must be warned. With an
 /// explicit target or lineage, omitting newer writes is intended.
 fn skips_newer_writes(goal: Goal, restored: Lineage, tips: &[Tip]) -> bool {
     let wants_latest = goal.moment == Moment::Latest && goal.lineage.is_none();
-    wants_latest && tips.iter().any(|tip| tip.lineage > restored)
+    // A lineage that consists of a takeover's closing chunk has no writes.
+    let has_writer = |tip: &&Tip| tip.last > 0 || tip.object().is_none_or(|chunk| chunk.closed_for.is_none());
+    wants_latest && tips.iter().filter(has_writer).any(|tip| tip.lineage > restored)
 }
 
 impl<M: Machine> Replayed<M> {

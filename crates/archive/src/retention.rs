@@ -17,7 +17,8 @@
 //! - The *cutoff* base and everything after it never expire, so the latest state is kept, however old it is.
 //!   Abandoned uploads and a cutoff that proves corrupt cannot be restored, and are deleted separately.
 //! - A base that is dated within the retention period never expires.
-//! - Lineages of other clusters never expire.
+//! - Another cluster's lineage expires only if it is closed, and keeps its last chunk. That chunk tells the cluster's
+//!   members that they were replaced, however late they return.
 //!
 //! See `docs/internals/design/backup.md`.
 
@@ -25,38 +26,44 @@ use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use crate::archive::{Base, Tip};
-use crate::names::Lineage;
+use crate::names::{Lineage, NUMBER_LIMIT};
 use crate::objects::distance;
+
+/// A lineage from which a leader may delete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ExpirableLineage {
+    pub(crate) lineage: Lineage,
+    /// The number of the first chunk that must never be deleted.
+    pub(crate) kept_from: u64,
+}
 
 /// Returns the lineages from which the writer of `own` may delete, oldest first, or `None` if another writer may be
 /// using them. `tips` is sorted newest first.
-pub(crate) fn expirable_lineages(own: Lineage, tips: &[Tip]) -> Option<Vec<Lineage>> {
+pub(crate) fn expirable_lineages(own: Lineage, tips: &[Tip]) -> Option<Vec<ExpirableLineage>> {
     // Without a readable chunk of its own lineage, the leader cannot tell which lineages belong to its cluster.
     let Some(own_chunk) = tips.iter().find(|tip| tip.lineage == own).and_then(Tip::object) else {
         return Some(Vec::new());
     };
-
     let mut lineages = Vec::new();
     for tip in tips.iter().rev() {
-        // After a restore to an earlier time, the previous cluster's lineage has the only copy of the later writes.
         // `is_of` holds if the tip is readable, and was written by this cluster or by a clone, which runs on copies of
         // its data directories. A restored cluster counts as a different one.
-        if !tip.is_of(&own_chunk.writer) {
-            continue;
-        }
-
+        let is_related = tip.is_of(&own_chunk.writer);
         // A leader whose lineage was closed no longer owns the backup location. Its retention period must not delete
         // history that its successor is keeping.
         let is_replaced = tip.lineage == own && !tip.is_open;
         // A clone of the cluster may be writing the other lineage. Both need the history from before the fork.
-        let is_forked = tip.lineage != own && tip.is_open;
+        let is_forked = is_related && tip.lineage != own && tip.is_open;
         if is_replaced || is_forked {
             return None;
         }
-
+        let is_predecessor = !tip.is_open && tip.object().is_some();
         // A cutoff in a later lineage would expire all of the lineage that this leader is writing.
-        if tip.lineage <= own {
-            lineages.push(tip.lineage);
+        if tip.lineage <= own && (is_related || is_predecessor) {
+            lineages.push(ExpirableLineage {
+                lineage: tip.lineage,
+                kept_from: if is_related { NUMBER_LIMIT } else { tip.last },
+            });
         }
     }
     Some(lineages)
@@ -176,11 +183,25 @@ mod tests {
     }
 
     #[test]
-    fn later_lineages_and_those_of_other_clusters_do_not_expire() {
-        let tips = [closed(4, OURS), open(3, OURS), closed(2, OURS), closed(1, THEIRS)];
+    fn closed_lineage_of_another_cluster_expires_except_for_its_last_chunk() {
+        let predecessor = Tip {
+            last: 7,
+            ..closed(2, THEIRS)
+        };
+        let tips = [
+            closed(5, OURS),
+            open(4, OURS),
+            closed(3, OURS),
+            predecessor,
+            open(1, THEIRS),
+        ];
+        let expirable = |(lineage, kept_from)| ExpirableLineage {
+            lineage: Lineage(lineage),
+            kept_from,
+        };
         assert_eq!(
-            expirable_lineages(Lineage(3), &tips),
-            Some(vec![Lineage(2), Lineage(3)])
+            expirable_lineages(Lineage(4), &tips).unwrap(),
+            [(2, 7), (3, NUMBER_LIMIT), (4, NUMBER_LIMIT)].map(expirable)
         );
     }
 
@@ -237,8 +258,10 @@ mod tests {
             closed_for: None,
             highest_before: 0,
             closes_earlier: false,
-            restored_as: None,
-            voters: crate::Placement::default(),
+            successor: None,
+            claim: None,
+            watches_for_claims: true,
+            addresses: [].into(),
             retention_clock: None,
         };
         Tip {

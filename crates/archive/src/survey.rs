@@ -24,7 +24,6 @@ mod spans;
 use std::fmt;
 use std::time::SystemTime;
 
-pub use self::catalog::Catalog;
 use self::inventory::{BackupInventory, Inventory};
 use self::spans::add_spans;
 use crate::archive::{Archive, ProgressMeter, Watch};

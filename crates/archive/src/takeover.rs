@@ -1,178 +1,249 @@
-//! Makes an automatic restore visible in the backup before the restored cluster accepts a write.
+//! Passes a backup location from its owner to a successor. Every recovery and automatic restore uses this procedure.
 //!
-//! Members whose volumes are not mounted look empty, and restore the backup. If they later restart on those volumes,
-//! only the backup can tell them that another cluster has acknowledged writes in between.
+//! A *lineage* is one cluster's history in the backup, and its *tip* is its last chunk. A *claim* is a chunk without
+//! entries that asks the lineage's writer to object, which it does by appending any chunk.
 //!
-//! A *lineage* is one cluster's history in the backup, and its *tip* is its last chunk. A running cluster adds a chunk
-//! within the *lease* that the tip records. The members watch the tip before they restore, and accept the same
-//! evidence as a leader does in `shipper::succession`:
+//! ```text
+//! Archive::claim ──> wait for Takeover::objection_window ──> Takeover::complete
+//! ```
 //!
-//! | The tip | Conclusion | Result |
-//! |---|---|---|
-//! | Stays the same for a lease | Its writer has stopped. | The lineage is closed with a chunk that names the restored cluster, whose leader then starts the next lineage immediately. |
-//! | Names voters in whose place the members run | Its writer is [fenced](crate::placement). | The same, without a wait. |
-//! | Advances | Its writer is running, so the restored cluster is a copy. | The backup is not changed. |
+//! # Invariants
+//!
+//! - The takeover creates the name that the owner would create next, so exactly one of them succeeds.
+//! - Nothing is deleted. A closed lineage stays restorable.
+//! - A takeover that is abandoned before [`Takeover::complete`] leaves only claims, which act as heartbeats.
+//!
+//! See `docs/internals/design/backup.md`.
 
 use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::managed::Backup;
-use quorate_node::timeouts::CHECK_BACKUP_EVERY;
+use quorate_node::recovery::{Successor, TakeoverFailure, TakeoverTerms};
 
-use crate::archive::{Archive, Tip, TipIdentity};
-use crate::error::ArchiveError;
+use crate::archive::{NumberedChunk, Tip};
+use crate::bucket::Creation;
 use crate::names::Lineage;
 use crate::objects::LogChunk;
-use crate::placement::Placement;
-use crate::policy::Policy;
+use crate::policy::{OBJECTION_WINDOW, UNATTENDED_OBJECTION_WINDOW};
+use crate::{Archive, ArchiveError};
 
-/// The observations of a member that has no data, and may restore the backup automatically.
+/// A takeover whose claims are in the backup.
+#[derive(Debug)]
 pub struct Takeover {
     archive: Archive,
-    /// The lease assumed for chunks of release 0.2.0, which record none.
-    default_lease: Duration,
-    clock: Box<dyn Fn() -> Duration + Send>,
-    watched: Option<Watched>,
-    first_seen: Option<TipIdentity>,
-    has_seen_writer: bool,
+    terms: TakeoverTerms,
+    /// The lineage and number of each claim.
+    claims: Vec<(Lineage, u64)>,
+    objection_window: Duration,
 }
 
-struct Watched {
-    tip: TipIdentity,
-    /// The end of the first read that returned this tip.
-    since: Duration,
-}
+impl Archive {
+    /// Begins a takeover, by adding a claim to each open lineage that `terms` cover. `nonce` must be random.
+    ///
+    /// # Errors
+    /// Returns [`ArchiveError::Empty`] if there is nothing to take over, and [`ArchiveError::OtherCluster`] if `terms`
+    /// do not cover the owner. Also fails if the location cannot be read or written.
+    pub fn claim(&self, terms: &TakeoverTerms, nonce: u64) -> Result<Takeover, ArchiveError> {
+        let tips = self.covered_tips(terms)?;
+        self.require_conditional_writes(nonce)?;
 
-/// The tip of the newest lineage, which no successor has closed.
-struct OpenTip {
-    tip: Tip,
-    lease: Duration,
-    unchanged_for: Duration,
-    is_fenced: bool,
+        let mut takeover = Takeover {
+            archive: self.clone(),
+            terms: terms.clone(),
+            claims: Vec::new(),
+            objection_window: Duration::ZERO,
+        };
+        for tip in tips.iter().filter(|tip| !terms.overrules(owner_of(tip))) {
+            // The operator has not seen these entries, and so has not agreed to lose them.
+            let planned_end = terms.planned_ends.get(&owner_of(tip));
+            if planned_end.is_some_and(|end| chunk_of(tip).last() > *end) {
+                return Err(objection_by(tip));
+            }
+            takeover.objection_window = takeover.objection_window.max(objection_window(tip, terms));
+            // The successor of a closed lineage objects by starting its own.
+            if tip.is_open {
+                let claim = LogChunk {
+                    claim: Some(nonce),
+                    ..chunk_of(tip).next()
+                };
+                if !self.create_own(tip.lineage, tip.last + 1, &claim)? {
+                    return Err(objection_by(tip));
+                }
+            }
+            let last = tip.last + u64::from(tip.is_open);
+            takeover.claims.push((tip.lineage, last));
+        }
+        Ok(takeover)
+    }
+
+    /// Returns the tips after which another cluster could write: those of the open lineages that `terms` cover, and
+    /// the newest one. They are readable, and sorted newest first.
+    fn covered_tips(&self, terms: &TakeoverTerms) -> Result<Vec<Tip>, ArchiveError> {
+        let mut tips = self.tips(&self.lineages()?)?;
+        let is_corrupt = |tip: &Tip| matches!(tip.newest_readable, Err(ArchiveError::Damaged(_)));
+        // No leader can continue such a lineage, and it must not prevent a recovery. It counts as closed.
+        if terms.covers_any_owner && tips.first().is_some_and(is_corrupt) {
+            let chunk = LogChunk::of_unknown_writer(self.highest_revision(&tips)?);
+            tips[0].newest_readable = Ok(NumberedChunk {
+                number: tips[0].last,
+                chunk,
+            });
+        }
+        let newest = tips.first().ok_or(ArchiveError::Empty)?;
+        // An unreadable lineage, such as one encrypted with another key, may belong to a running cluster.
+        newest.newest_readable.as_ref().map_err(Clone::clone)?;
+        let is_covered = |tip: &Tip| terms.covers(owner_of(tip));
+        if !is_covered(newest) && terms.continuing != Some(owner_of(newest)) {
+            return Err(ArchiveError::OtherCluster(owner_of(newest).0));
+        }
+        let newest = newest.lineage;
+        tips.retain(|tip| (tip.is_open || tip.lineage == newest) && is_covered(tip));
+        Ok(tips)
+    }
+
+    /// Creates a chunk, and returns `false` if another writer has its name. A request that was repeated after a timeout
+    /// finds its own chunk.
+    fn create_own(&self, lineage: Lineage, number: u64, chunk: &LogChunk) -> Result<bool, ArchiveError> {
+        let (creation, _) = self.create(lineage.log_object(number), &chunk.encode())?;
+        Ok(creation == Creation::Created || self.chunk(lineage, number)?.as_ref() == Some(chunk))
+    }
+
+    /// Fails if the bucket allows the same name to be created twice. Two writers could then overwrite each other.
+    /// `caller` must be unique, so that concurrent probes do not interfere.
+    pub(crate) fn require_conditional_writes(
+        &self,
+        caller: impl std::fmt::Display,
+    ) -> Result<(), ArchiveError> {
+        if self.bucket.overwrites(&format!("probe-{caller}"))? {
+            return Err(ArchiveError::Overwrites);
+        }
+        Ok(())
+    }
 }
 
 impl Takeover {
-    /// Creates the value without accessing the bucket. `clock` returns a monotonic time.
+    /// How long the caller must wait between [`Archive::claim`] and [`Self::complete`].
     #[must_use]
-    pub fn new(archive: Archive, policy: Policy, clock: Box<dyn Fn() -> Duration + Send>) -> Self {
-        Self {
-            archive,
-            default_lease: policy.lease(),
-            clock,
-            watched: None,
-            first_seen: None,
-            has_seen_writer: false,
-        }
+    pub fn objection_window(&self) -> Duration {
+        self.objection_window
     }
 
-    /// Reports whether the backup may be restored now. Call this every [`CHECK_BACKUP_EVERY`].
-    ///
-    /// `members` has this member's seat and all listed addresses. A restore needs the consent of a process without data
-    /// at each of them.
-    pub fn look(&mut self, members: &Placement) -> Backup {
-        let open = match self.observe(members) {
-            Ok(Some(open)) => open,
-            // There is no writer to wait for. The restore reports an unreadable tip.
-            Ok(None) => return self.archive.look(true),
-            Err(error) => return Backup::Unknown(error.to_string()),
-        };
-        // The member that restores may have seen the last chunk one poll later than this one.
-        let wait = open.lease.saturating_add(CHECK_BACKUP_EVERY);
-        if !open.is_fenced && !self.has_seen_writer && open.unchanged_for < wait {
-            return Backup::Leased(wait);
-        }
-        match self.has_left(&open.tip, members) {
-            Ok(false) => Backup::Restorable,
-            Ok(true) => Backup::Unknown(TAKEN_OVER_ELSEWHERE.to_owned()),
-            Err(error) => Backup::Unknown(error.to_string()),
-        }
-    }
-
-    /// Whether the backup has passed from a cluster at the members' addresses to one elsewhere, which may be a drill.
-    fn has_left(&self, newest: &Tip, members: &Placement) -> Result<bool, ArchiveError> {
-        let here = &members.addresses;
-        let Some(successor) = newest.object().filter(|chunk| chunk.voters.is_away_from(here)) else {
-            return Ok(false);
-        };
-        let tips = self.archive.tips(&self.archive.lineages()?)?;
-        let mut chunks = tips.iter().filter_map(Tip::object);
-        Ok(chunks.any(|chunk| chunk.writer.cluster != successor.writer.cluster && chunk.voters.is_at(here)))
-    }
-
-    /// Records that `successor` was restored and starts at `revision`, unless the original cluster is running. A crash
-    /// afterward leaves the lineage restorable, and the next restore takes it over without waiting.
+    /// Checks that no owner has objected so far.
     ///
     /// # Errors
-    /// Fails if the backup location cannot be read or written.
-    pub fn close_for(
-        &mut self,
-        successor: ClusterId,
-        revision: u64,
-        members: &Placement,
-    ) -> Result<(), ArchiveError> {
-        let Some(OpenTip {
-            tip,
-            lease,
-            unchanged_for,
-            is_fenced,
-        }) = self.observe(members)?
-        else {
-            // The volume of the backup may have been unmounted since the restore.
-            return if self.archive.is_empty()? {
-                Err(ArchiveError::Vanished)
-            } else {
-                Ok(())
-            };
-        };
-        // After it has seen the writer, `look` allows a restore at any time, so the result may lack the last chunks.
-        let has_been_silent = !self.has_seen_writer && unchanged_for >= lease;
-        if !is_fenced && !has_been_silent {
-            return Ok(());
-        }
-        if self.archive.bucket.overwrites(&format!("probe-{successor}"))? {
-            return Err(ArchiveError::Overwrites);
-        }
-
-        let last = tip.object().expect("an open tip is readable");
-        let closing = LogChunk {
-            closed_for: Some(Lineage(tip.lineage.0 + 1)),
-            restored_as: Some(successor),
-            // A later recovery must not reuse the successor's revisions, even if it never uploads anything.
-            highest_before: tip.revision_limit().max(revision),
-            ..last.next()
-        };
-        // If the name is taken, the original cluster has returned or another successor was first.
-        self.archive
-            .create(tip.lineage.log_object(tip.last + 1), &closing.encode())?;
-        Ok(())
+    /// Returns [`ArchiveError::OwnerRunning`] after an objection. Also fails if the location cannot be read.
+    pub fn check(&self) -> Result<(), ArchiveError> {
+        self.unopposed_tips().map(drop)
     }
 
-    fn observe(&mut self, members: &Placement) -> Result<Option<OpenTip>, ArchiveError> {
-        let read_at = (self.clock)();
-        let Some(tip) = self.archive.newest_tip()?.filter(|tip| tip.is_open) else {
-            return Ok(None);
+    /// Closes the claimed lineages for `successor`, which replaces their clusters. The successor's revisions start
+    /// at or above `revision`.
+    ///
+    /// # Errors
+    /// Returns [`ArchiveError::OwnerRunning`] after an objection. After any other error, a lineage may be closed.
+    pub fn complete(&self, successor: Successor, revision: u64) -> Result<(), ArchiveError> {
+        let mut attempts = 1;
+        loop {
+            let tips = self.unopposed_tips()?;
+            let Some(winner) = self.close(&tips, successor, revision)? else {
+                return Ok(());
+            };
+            if !self.terms.overrules(owner_of(winner)) || attempts == MAX_ATTEMPTS {
+                return Err(objection_by(winner));
+            }
+            attempts += 1;
+        }
+    }
+
+    fn unopposed_tips(&self) -> Result<Vec<Tip>, ArchiveError> {
+        let tips = self.archive.covered_tips(&self.terms)?;
+        let has_objected = |tip: &&Tip| {
+            !self.claims.contains(&(tip.lineage, tip.last)) && !self.terms.overrules(owner_of(tip))
         };
-        let first_seen = *self.first_seen.get_or_insert(tip.identity());
-        self.has_seen_writer |= tip.identity().shows_writer_since(first_seen);
-        // Any other change restarts the wait, because a chunk that looks repaired may have been rewritten.
-        self.watched.take_if(|watched| !tip.is_same_as(watched.tip));
-        let watched = self.watched.get_or_insert(Watched {
-            tip: tip.identity(),
-            since: (self.clock)(),
-        });
-        Ok(Some(OpenTip {
-            lease: tip
-                .object()
-                .and_then(|chunk| chunk.lease)
-                .unwrap_or(self.default_lease),
-            unchanged_for: read_at.saturating_sub(watched.since),
-            is_fenced: tip
-                .last_chunk()
-                .is_some_and(|chunk| chunk.voters.is_fenced_by(members)),
-            tip,
-        }))
+        match tips.iter().find(has_objected) {
+            Some(tip) => Err(objection_by(tip)),
+            None => Ok(tips),
+        }
+    }
+
+    /// Creates the closing chunks, newest lineage first. Returns the tip whose next name another writer has won.
+    fn close<'a>(
+        &self,
+        tips: &'a [Tip],
+        successor: Successor,
+        revision: u64,
+    ) -> Result<Option<&'a Tip>, ArchiveError> {
+        let archive = &self.archive;
+        let mut next = archive.next_lineage(tips)?;
+        for tip in tips {
+            let mut closing = LogChunk {
+                successor: Some(successor),
+                // A later recovery must not reuse the successor's revisions, even if it never uploads anything.
+                highest_before: tip.revision_limit().max(revision),
+                ..chunk_of(tip).next()
+            };
+            let mut name = (tip.lineage, tip.last + 1);
+            if !tip.is_open {
+                if chunk_of(tip).successor == Some(successor) {
+                    continue;
+                }
+                // An earlier successor is about to create chunk 0 of the next lineage, so this takeover takes that
+                // name.
+                archive.bucket.create_folder(&next.directory())?;
+                name = (next, 0);
+                next = Lineage(next.0 + 1);
+            }
+            closing.closed_for = Some(next);
+            if !archive.create_own(name.0, name.1, &closing)? {
+                return Ok(Some(tip));
+            }
+        }
+        Ok(None)
     }
 }
 
-const TAKEN_OVER_ELSEWHERE: &str = "a cluster at other addresses, which may be a test copy, has taken over this \
-    cluster's backup; run `quorate recover` to choose between their backup lineages";
+impl From<ArchiveError> for TakeoverFailure {
+    fn from(error: ArchiveError) -> Self {
+        if let ArchiveError::OwnerRunning(owner) = error {
+            return Self::Objection(ClusterId(owner));
+        }
+        if let ArchiveError::OtherCluster(_) = error {
+            return Self::OtherOwner;
+        }
+        if error == ArchiveError::Empty {
+            return Self::Empty;
+        }
+        Self::Unavailable(error.to_string())
+    }
+}
+
+/// The time within which the writer of `tip` reacts to a claim if it is running.
+fn objection_window(tip: &Tip, terms: &TakeoverTerms) -> Duration {
+    let chunk = chunk_of(tip);
+    // An idle leader of a release before 0.3.0 only shows itself with its next heartbeat. If the members have its data,
+    // the operator has confirmed that the rest of them are down, and a longer outage is not justified.
+    let needs_heartbeat = !chunk.watches_for_claims && !terms.held.contains(&owner_of(tip));
+    let lease = chunk.lease.filter(|_| needs_heartbeat);
+    let window = if terms.is_unattended {
+        UNATTENDED_OBJECTION_WINDOW
+    } else {
+        OBJECTION_WINDOW
+    };
+    window.max(lease.unwrap_or_default())
+}
+
+fn chunk_of(tip: &Tip) -> &LogChunk {
+    tip.object().expect("only readable tips are covered")
+}
+
+/// The cluster of a lineage that a takeover would close, or whose successor it would supersede.
+fn owner_of(tip: &Tip) -> ClusterId {
+    chunk_of(tip).writer.cluster
+}
+
+fn objection_by(tip: &Tip) -> ArchiveError {
+    ArchiveError::OwnerRunning(owner_of(tip).0)
+}
+
+/// A busy owner creates a chunk every two seconds, so a takeover that overrules it rarely needs a second attempt.
+const MAX_ATTEMPTS: u32 = 10;

@@ -192,7 +192,7 @@ impl Timeline {
             began: self.began.map_or(0, millis_of),
             current: self.current_at,
             points: self.points.iter().map(encode_point).collect(),
-            first_seen_end: None,
+            has_pending_takeover: false,
             diverged_lineage: None,
         }
     }

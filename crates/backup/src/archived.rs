@@ -4,7 +4,6 @@ use std::time::SystemTime;
 
 use quorate::archive::{Archive, ArchiveError, Goal, Moment, Point, Scratch, Watch};
 use quorate::config::ClusterId;
-use quorate::storage::predecessor::Predecessor;
 
 use crate::offline::{Losses, OfflineState};
 use crate::position::Position;
@@ -25,8 +24,6 @@ pub struct Archived {
     pub highest_revision: u64,
     /// A time at which the old cluster had this state, or an earlier one.
     pub time: SystemTime,
-    /// The cluster whose backup a cluster with this state may continue.
-    pub predecessor: Option<Predecessor>,
 }
 
 /// What the user should know of a restored state.
@@ -84,7 +81,6 @@ impl Archived {
             time: replayed.point.time,
             later_lineages: replayed.later_lineages,
             highest_revision: replayed.highest_revision,
-            predecessor: replayed.predecessor,
         })
     }
 }

@@ -83,6 +83,15 @@ fn write_temporary(root: &Path, name: &str, bytes: &[u8]) -> io::Result<PathBuf>
     }
 }
 
+/// Makes an NFS client forget that `name` was missing, which it would otherwise remember for up to a minute. A leader
+/// would then miss a takeover's claim. Opening a directory makes the client ask the server whether it has changed.
+pub(crate) fn revalidate(root: &Path, name: &str) -> io::Result<()> {
+    match root.join(name).parent().map(File::open) {
+        Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
 /// Sets the versions of listed objects, and leaves out those that have been deleted since.
 ///
 /// Copying tools preserve the modification time, but cannot set the change time. The inode number is left out, because

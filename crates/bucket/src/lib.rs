@@ -248,6 +248,17 @@ impl Store {
 
     /// Reads an object. Each piece must arrive within [`TIMEOUT`], so a stalled download of any size fails quickly.
     async fn get(&self, name: &str) -> Result<Option<Bytes>, BucketError> {
+        let found = self.get_cached(name).await?;
+        if found.is_some() || !self.is_file_system() {
+            return Ok(found);
+        }
+        let missing = name.to_owned();
+        self.in_folder(move |root| folder::revalidate(root, &missing))
+            .await?;
+        self.get_cached(name).await
+    }
+
+    async fn get_cached(&self, name: &str) -> Result<Option<Bytes>, BucketError> {
         let found = self.call(async |client| match client.get(&self.path(name)).await {
             Err(Error::NotFound { .. }) => Ok(None),
             found => found.map(Some),

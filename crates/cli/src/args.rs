@@ -19,8 +19,8 @@ use crate::settings_file::Settings;
 use crate::start::config_file;
 use crate::start::etcd_flags::{self, UnsupportedFlag};
 use crate::{
-    backup, called, credentials, dev, docs, init, install, kubernetes, man, member, migrate, recover, secret,
-    snapshot, start, utl,
+    backup, called, credentials, dev, docs, drill, init, install, kubernetes, man, member, migrate, recover,
+    secret, snapshot, start, utl,
 };
 #[cfg(feature = "laboratory")]
 use crate::{lab, learn, sim};
@@ -77,6 +77,8 @@ pub(crate) enum Command {
     Secret(Box<secret::Options>),
     /// Restore a backup, or recover from quorum loss or split brain
     Recover(Box<recover::Options>),
+    /// Serve a temporary copy of the continuous backup, to test it
+    Drill(Box<drill::Options>),
     /// Save, verify and restore snapshot files
     Snapshot(snapshot::Options),
     /// List, verify or copy data from the continuous backup

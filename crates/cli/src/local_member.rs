@@ -201,6 +201,10 @@ impl LocalMember {
         let mut client = recovery::LocalMember::new(&config.name, &config.data_dir);
         // If the members file is invalid, a running member still reports the last valid list.
         client.peers = self.listed_peers().unwrap_or_else(|| config.initial_peers());
+        // A member that is being removed is no longer listed.
+        if let Some((name, own)) = config.initial_peers().remove_entry(&config.name) {
+            client.peers.entry(name).or_insert(own);
+        }
         client.is_managed = self.members_file.is_some();
         client.credentials.tls = config.peer_tls_files();
         client

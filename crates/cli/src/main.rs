@@ -13,6 +13,7 @@ mod called;
 mod credentials;
 mod dev;
 mod docs;
+mod drill;
 mod init;
 mod install;
 mod kubernetes;
@@ -76,6 +77,10 @@ fn main() -> ExitCode {
             Err(error) => Err(error),
         },
         Command::Recover(options) => match block_on(async { Ok(recover::run(*options).await) }) {
+            Ok(code) => return code,
+            Err(error) => Err(error),
+        },
+        Command::Drill(options) => match block_on(drill::run(*options)) {
             Ok(code) => return code,
             Err(error) => Err(error),
         },

@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 
 /// The cluster of a member or a cluster file that was found on this machine.
 ///
-/// A copy for a recovery drill has the secret of its original, and a new cluster can have the addresses of an old one.
+/// A restored copy has the secret of its original, and a new cluster can have the addresses of an old one.
 /// Both must therefore match.
 #[derive(Default)]
 pub(crate) struct Candidate {

@@ -154,12 +154,8 @@ impl Admission {
         found: Option<AtAddress>,
     ) -> Result<Welcome, Objection> {
         self.lone_bootstrap.on_call();
-        self.check_direction(hello).map_err(|mismatch| {
-            Objection::Misdirected(Refusal {
-                recovered: self.relatives.has_replaced(hello.cluster),
-                ..Refusal::because(mismatch.to_string())
-            })
-        })?;
+        self.check_direction(hello)
+            .map_err(|mismatch| Objection::Misdirected(Refusal::because(mismatch.to_string())))?;
         check_release(hello.release)?;
 
         let peer = hello.from;
@@ -238,9 +234,14 @@ impl Admission {
         roster.was_removed(|node| self.removed_by.contains(&node))
     }
 
-    /// Notes that a peer belongs to a cluster that has replaced this one in a recovery. True if this node must stop.
-    pub fn on_recovered(&mut self) -> bool {
-        self.relatives.on_replaced()
+    /// True if this node must stop because of the cluster that has sent `inquiry`. The caller has authenticated the
+    /// sender.
+    #[must_use]
+    pub fn yields_to_sender(&self, inquiry: &Inquiry, roster: &Roster) -> bool {
+        // A restored cluster yields to its original only at its own members' addresses, which a caller does not prove.
+        let members = roster.configuration();
+        let sender = Provenance::decode(&inquiry.provenance).filter(|sender| sender.ancestry.covers(members));
+        sender.is_some_and(|sender| self.relatives.yields_to(&sender, members))
     }
 
     /// Handles the report that another cluster has a member at this node's address. True if this node must stop.

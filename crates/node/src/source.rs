@@ -1,14 +1,14 @@
 //! Describes a copy of a cluster's data, so that it can be compared with other copies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_raft::{Configuration, EntryId, Index, MemberKind, NodeId, Term};
 
-use crate::codec::Incarnation;
 use crate::codec::frame::ClusterId;
+use crate::roster::address_of;
 use crate::storage::SET_ASIDE;
 use crate::storage::ancestry::Ancestry;
 
@@ -41,9 +41,21 @@ pub struct Data {
     pub required_bytes: u64,
     /// For a continuous backup, the time that its last upload records, since the Unix epoch.
     pub current_at: Option<Duration>,
-    /// For a continuous backup, the random IDs of the data directories that its last upload records.
-    #[doc(hidden)]
-    pub directories: Vec<Incarnation>,
+    /// For a continuous backup, its last upload. That may be beyond the last entry that can be restored.
+    pub upload: Option<Upload>,
+    /// True if a recovery has replaced the copy's cluster, which therefore never runs again.
+    pub is_replaced: bool,
+}
+
+/// The last upload to a lineage of a continuous backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Upload {
+    /// The cluster that made it.
+    pub cluster: ClusterId,
+    /// The last entry in the lineage.
+    pub last: Index,
+    /// The peer addresses of the cluster's voters.
+    pub addresses: BTreeSet<String>,
 }
 
 /// What a copy can be used for.
@@ -93,21 +105,6 @@ pub enum SourceId {
     Path(String),
 }
 
-impl Source {
-    /// True for a backup lineage that has taken over from `original`, but may belong to a drill. The backup's catalog
-    /// marks such a lineage as accounting for none of the original's entries.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn may_be_drill_of(&self, original: &Source) -> bool {
-        let ancestors = &self.data.ancestry.ancestors;
-        let accounted = original
-            .data
-            .cluster()
-            .and_then(|cluster| ancestors.get(&cluster));
-        matches!(self.id, SourceId::Backup(Some(_))) && accounted.is_some_and(|last| last.index.0 == 0)
-    }
-}
-
 impl Slot {
     /// Returns the path of the slot, relative to the data directory.
     #[must_use]
@@ -138,6 +135,21 @@ impl Data {
         self.membership
             .as_ref()
             .is_some_and(|(node, members)| members.kind(*node) == MemberKind::Witness)
+    }
+
+    /// Returns the peer addresses of the voters that the copy has last recorded.
+    pub(crate) fn voter_addresses(&self) -> impl Iterator<Item = String> {
+        let uploaded = self
+            .upload
+            .iter()
+            .flat_map(|upload| upload.addresses.iter().cloned());
+        let stored = self.membership.iter().flat_map(|(_, members)| {
+            members
+                .voters()
+                .iter()
+                .filter_map(|node| address_of(members, *node))
+        });
+        uploaded.chain(stored)
     }
 
     /// True if a cluster can be built from the copy.

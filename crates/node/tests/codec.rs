@@ -455,12 +455,12 @@ fn a_refusal_says_whether_the_node_was_removed() {
         reason: "you are no member".to_owned(),
         removed,
         outdated: removed,
-        recovered: removed,
+        replaced: removed,
     };
     let refusals = [false, true].map(refusal).map(Frame::Refusal);
     assert_eq!(
         check_only_appends(refusals, MAX_BODY_BYTES),
-        [0x10, 1, 0x18, 1, 0x20, 1]
+        [0x10, 1, 0x18, 1, 0x28, 1]
     );
 }
 

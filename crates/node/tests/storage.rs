@@ -664,6 +664,9 @@ fn the_log_stays_for_a_backup_only_while_that_is_affordable() {
     assert_eq!((deleted(1 << 20), deleted(64 << 10)), (20, 65));
     disk.set_capacity(0);
     assert_eq!(deleted(1 << 20), 77);
+    // A backup that keeps up needs the entries for only a few seconds.
+    hold.set_uploading(Some(Index(20)));
+    assert_eq!((deleted(1 << 20), deleted(64 << 10)), (20, 77));
 }
 
 #[test]

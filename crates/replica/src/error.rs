@@ -35,10 +35,9 @@ pub enum Stopped {
     /// volume was mounted after the node started. Restart the node.
     #[error("the node stopped: {0}")]
     DirectoryReplaced(Arc<str>),
-    /// An operator has recovered the cluster without this member, and a member of the new cluster has refused it.
-    /// Contains that member's address.
+    /// Another cluster has replaced this one. Contains the source of that information: a member or the backup.
     #[error(
-        "the node stopped: the member at {0} bootstrapped a new cluster during quorum loss recovery. The \
+        "the node stopped: another cluster has replaced this one, according to {0}. The \
          old and new clusters may each contain acknowledged writes that the other is missing. To choose \
          which cluster to keep, {advice}",
         advice = quorate_node::health::RUN_RECOVERY
@@ -351,12 +350,12 @@ fn advice(conflict: &Conflict) -> &'static str {
         }
         Conflict::BackupExists => {
             "Mount the node's volume, and start the other nodes. If their data is lost too, restore every node with \
-             `Config::restore_archive`. To create an empty cluster instead, use a new backup location"
+             `Config::restore_archive`, and use a new backup location. An empty cluster also needs a new one"
         }
         Conflict::PeerRestored(_) => "Mount the node's volume, or restore the same backup on this node",
-        Conflict::Succeeded(_) => {
-            "Check that the right volume is mounted. If that cluster was only a test or has been discarded, restart the \
-             nodes with a new backup location"
+        Conflict::Replaced(_) => {
+            "Check that the right volume is mounted. To continue with this data, save it with `Setup::backup`, and \
+             restore that as a new cluster"
         }
         _ => "Start the member with the settings that it last used",
     }

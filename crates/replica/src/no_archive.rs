@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_node::health::{BackupReport, Finding, Verdict};
 use quorate_node::managed::{Backup, Wanted};
+use quorate_node::recovery::{FirstBackup, Successor, TakeoverFailure, TakeoverOrder, TakeoverTerms};
 use quorate_node::startup::BackupReader;
 use quorate_raft::{EntryId, Index, Status};
 use quorate_wal::Disk;
@@ -25,8 +26,7 @@ use crate::storage::{Identity, LogHold, Storage};
 pub enum ArchiveConfig {}
 
 pub(crate) type Archiving = ArchiveConfig;
-pub(crate) type Catalog = ArchiveConfig;
-pub(crate) type Lookup = ArchiveConfig;
+pub(crate) type Claimed = ArchiveConfig;
 
 impl ArchiveConfig {
     pub(crate) fn open(
@@ -39,15 +39,31 @@ impl ArchiveConfig {
         Ok(None)
     }
 
-    pub(crate) fn lookup(&self, _: &Path) -> Result<Arc<Lookup>, !> {
+    pub(crate) fn url(&self) -> String {
         match *self {}
     }
 
-    pub(crate) fn look(&self, _: &Wanted) -> Backup {
+    pub(crate) fn lookup(&self) -> Result<Self, !> {
         match *self {}
     }
 
-    pub(crate) fn record_restore(&self, _: ClusterId, _: u64, _: &Wanted) -> Result<(), !> {
+    pub(crate) fn look(&self) -> Backup {
+        match *self {}
+    }
+
+    pub(crate) async fn take_over(self, _: TakeoverOrder, _: u64) -> Result<(), TakeoverFailure> {
+        match self {}
+    }
+
+    pub(crate) async fn claim(&self, _: TakeoverTerms, _: u64) -> Result<Claimed, TakeoverFailure> {
+        match *self {}
+    }
+
+    pub(crate) async fn complete(self, _: Successor, _: u64) -> Result<(), TakeoverFailure> {
+        match self {}
+    }
+
+    pub(crate) async fn first_backup_of(&self, _: ClusterId) -> Option<FirstBackup> {
         match *self {}
     }
 
@@ -65,10 +81,6 @@ impl ArchiveConfig {
     }
 
     pub(crate) fn read_lineages(&self, _: Option<u64>, _: Duration) -> Result<Lineages, RecoveryError> {
-        match *self {}
-    }
-
-    pub(crate) fn sources_for(&self, _: &Survey) -> Vec<Source> {
         match *self {}
     }
 
@@ -106,7 +118,7 @@ impl ArchiveConfig {
 
     pub(crate) async fn flush(&self) {}
 
-    pub(crate) fn ship(&self, _: &watch::Receiver<Arc<Status>>, _: &Queue<()>) {}
+    pub(crate) fn ship(&self, _: &watch::Receiver<Arc<Status>>, _: &dyn Fn(), _: &Queue<()>) {}
 
     pub(crate) fn maintain_full_backups(&self, _: &dyn Fn(), _: &Queue<()>) {}
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate::managed::{Managed, Wanted};
 use quorate::recovery::{
-    Coordinator, ExecuteOptions, Intent, LocalMember, PlanError, PlannedRecovery, Progress, RecoveryError,
+    Aborted, Coordinator, ExecuteOptions, Intent, LocalMember, PlannedRecovery, Progress, RecoveryError,
     Survey, plan,
 };
 use quorate::{Config, Typed};
@@ -486,7 +486,7 @@ async fn recovery_is_refused_while_unreachable_members_extend_the_backup() {
         member.execute(&survey, coordinator, ExecuteOptions::default(), keep_going)
     );
     for refusal in [refusals.0.unwrap_err(), refusals.1.unwrap_err()] {
-        let is_partition = matches!(refusal, RecoveryError::NoPlan(PlanError::BackupAdvancing(_)));
+        let is_partition = matches!(refusal, RecoveryError::Aborted(Aborted::Objection(_)));
         assert!(is_partition, "{refusal}");
     }
     assert!(processes.node(2).is_none());

@@ -27,6 +27,8 @@ pub(crate) fn serve(node: &Arc<Node>, mode: DashboardMode, recorder: &Arc<Record
                 memory_renewals::answer_peer(&node, &request).await
             } else if let Some(id) = remaining_ttl::decode_request(&request) {
                 remaining_ttl::answer_peer(&node, id).await
+            } else if let Some(times) = recorder.answer_peer(&request) {
+                Some(times)
             } else {
                 Some(dashboard::answer_peer(node, mode, recorder, &request).await)
             };

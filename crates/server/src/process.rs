@@ -270,12 +270,11 @@ impl Launcher for Launch<'_> {
             }),
             Origin::OldData {
                 from,
-                predecessor,
                 revision_floor,
                 context,
             } => Box::new(move || {
                 let access = AccessRule::of_context(&context)?;
-                rebuild(&from, &member, predecessor, revision_floor, &access)
+                rebuild(&from, &member, revision_floor, &access)
             }),
         })
     }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use quorate::members::MemberKind;
 use quorate::recovery::{Builder, CorruptSource, Peer, Site};
 use quorate::storage::OfflineError;
-use quorate::storage::predecessor::Predecessor;
 use quorate_backup::{Entries, Losses, OfflineState, OfflineStateError};
 
 use crate::config::{ClusterState, InitialCluster, ServerConfig};
@@ -19,7 +18,7 @@ pub fn cluster_builder(member: ServerConfig) -> Builder {
     Arc::new(move |job| {
         let member = member.clone().new_cluster_in(&job.into)?;
         let access = AccessRule::of_context(&job.context)?;
-        rebuild(&job.from, &member, None, job.highest_revision, &access)
+        rebuild(&job.from, &member, job.highest_revision, &access)
     })
 }
 
@@ -30,7 +29,6 @@ pub fn cluster_builder(member: ServerConfig) -> Builder {
 pub fn rebuild(
     from: &Path,
     member: &ServerConfig,
-    predecessor: Option<Predecessor>,
     revision_floor: u64,
     access: &AccessRule,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
@@ -39,12 +37,7 @@ pub fn rebuild(
         loaded => loaded?,
     };
     state.set_access(access.apply(state.access()));
-    Ok(crate::restore::recover(
-        state,
-        member,
-        predecessor,
-        revision_floor,
-    )?)
+    Ok(crate::restore::recover(state, member, revision_floor)?)
 }
 
 fn is_corruption(error: &OfflineStateError) -> bool {

@@ -33,8 +33,6 @@ named_enum! {
         HarmedBucket,
         /// B1: a write was reported as safe, although a flipped bit that only `verify` finds prevents its restore.
         HiddenCorruption,
-        /// B2: a successor closed the lineage of a running leader whose lease had expired after a copy had led.
-        DisplacedWriter,
         /// B3: a restore by time was inexact after a majority of the clocks had been wrong.
         WrongClocks,
     ];

@@ -226,6 +226,8 @@ pub struct NodeProfile {
     pub snapshot_every: u64,
     /// The size of a log segment, in bytes.
     pub segment_bytes: u64,
+    /// True if every member acts as it does on a nearly full disk.
+    pub is_space_scarce: bool,
     /// The size of a snapshot's chunk, in bytes.
     pub chunk_bytes: usize,
     /// The limits of the clients' sessions.

@@ -298,9 +298,9 @@ fn service_rule_sentence(rule: ServiceRule) -> &'static str {
             "a disaster recovery must keep every acknowledged write that a reachable member or backup has, \
              unless the operator has chosen to discard it"
         }
-        ServiceRule::SplitBrainIsReported => {
-            "two clusters may serve at once only if a disaster recovery could not reach a member, and the \
-             split brain must then be reported"
+        ServiceRule::OneClusterIsLive => {
+            "two clusters may serve at once only if a disaster recovery could not reach a member, and one \
+             of them must stop within ten seconds once they can reach each other or the backup"
         }
         ServiceRule::RefusalsChangeNothing => "planning a disaster recovery must not change any file",
         ServiceRule::RecoveriesConverge => {
@@ -325,7 +325,7 @@ fn service_rule_sentence(rule: ServiceRule) -> &'static str {
         }
         ServiceRule::BackupHasOwner => {
             "a cluster must maintain exclusive ownership of the backup that it writes, and must not modify \
-             another cluster's backup except to take over after that cluster has become inactive"
+             another cluster's backup except by a takeover to which no running owner objects"
         }
         ServiceRule::RestoresAreExact => {
             "restoring any revision or time within the retention period must produce exactly the state at \

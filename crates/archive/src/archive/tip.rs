@@ -11,10 +11,6 @@
 //! - A lineage whose tip is unreadable is not open and belongs to no known cluster, so it is neither continued nor
 //!   expired. *Unreadable* means that the backward search found no readable chunk, not just that the last is corrupt.
 
-use std::cmp::Ordering;
-
-use quorate_node::storage::predecessor::Predecessor;
-
 use super::{Archive, LogListing};
 use crate::error::ArchiveError;
 use crate::names::Lineage;
@@ -29,16 +25,6 @@ pub(crate) struct Tip {
     pub(crate) newest_readable: Result<NumberedChunk, ArchiveError>,
     /// Whether the tip is readable and no other lineage has superseded this one.
     pub(crate) is_open: bool,
-}
-
-/// Identifies a tip, so that a later read can tell whether its writer is still running.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct TipIdentity {
-    lineage: Lineage,
-    last: u64,
-    /// The CRC-32C of the last chunk, if it is readable. The number alone is not enough, because a running writer
-    /// reuses numbers after the backup location is replaced with an older copy.
-    checksum: Option<u32>,
 }
 
 /// A log chunk and its number within the lineage.
@@ -66,12 +52,17 @@ impl Archive {
         Ok(tips)
     }
 
-    /// Reads only the tip of the newest lineage that has a log.
-    pub(crate) fn newest_tip(&self) -> Result<Option<Tip>, ArchiveError> {
-        let mut newest_first = self.lineages()?.into_iter().rev();
-        newest_first
-            .find_map(|lineage| self.tip(lineage).transpose())
-            .transpose()
+    /// Chooses the number of a new lineage. `tips` has the newest lineage that had a log, and was read before this
+    /// call.
+    pub(crate) fn next_lineage(&self, tips: &[Tip]) -> Result<Lineage, ArchiveError> {
+        // A lineage that has appeared since `tips` were read must not be skipped. Competing for its chunk 0 lets only
+        // one writer succeed, whereas the next number would leave two open lineages.
+        let mut next = tips.first().map_or(1, |tip| tip.lineage.0 + 1);
+        // With only full backups left, reusing a number would attach a new log to the state of another history.
+        while !self.bases(Lineage(next))?.is_empty() && self.newest_log(Lineage(next))?.is_empty() {
+            next += 1;
+        }
+        Ok(Lineage(next))
     }
 
     /// A revision that no write in the backup exceeds, even in an unreadable chunk. A restored cluster starts above it,
@@ -170,24 +161,6 @@ impl Tip {
         (*number == self.last).then_some(chunk)
     }
 
-    pub(crate) fn identity(&self) -> TipIdentity {
-        TipIdentity {
-            lineage: self.lineage,
-            last: self.last,
-            checksum: self.last_chunk().map(|chunk| crc32c::crc32c(&chunk.encode())),
-        }
-    }
-
-    /// Whether this is the tip that an `earlier` read returned. A chunk that has become corrupt counts as unchanged,
-    /// because corruption is no evidence of a running writer.
-    pub(crate) fn is_same_as(&self, earlier: TipIdentity) -> bool {
-        if (self.lineage, self.last) != (earlier.lineage, earlier.last) {
-            return false;
-        }
-        let checksum = self.identity().checksum;
-        checksum.is_none() || checksum == earlier.checksum
-    }
-
     /// The newest readable chunk.
     pub(crate) fn object(&self) -> Option<&LogChunk> {
         self.newest_readable.as_ref().ok().map(|newest| &newest.chunk)
@@ -197,15 +170,6 @@ impl Tip {
     /// same cluster ID and share the random ID of a member's data directory.
     pub(crate) fn is_of(&self, writer: &Writer) -> bool {
         self.object().is_some_and(|it| it.writer.is_related_to(writer))
-    }
-
-    /// Identifies the writer and the current end of the log for a restored cluster. If the log later grows past this
-    /// end, the writer is still running, and the restored cluster must not take over its backup.
-    pub(crate) fn predecessor(&self) -> Option<Predecessor> {
-        Some(Predecessor {
-            cluster: self.object()?.writer.cluster,
-            end: Some((self.lineage.0, self.last)),
-        })
     }
 
     /// The highest [`Self::revision_limit`].
@@ -227,21 +191,6 @@ impl Tip {
         chunk
             .highest_before
             .max(revision_after(readable, self.last - number))
-    }
-}
-
-impl TipIdentity {
-    /// Whether a writer has added or rewritten a chunk since `earlier`. Repairing or deleting a corrupt chunk also
-    /// changes the tip, but needs no running cluster.
-    pub(crate) fn shows_writer_since(self, earlier: Self) -> bool {
-        match (self.lineage, self.last).cmp(&(earlier.lineage, earlier.last)) {
-            Ordering::Greater => true,
-            Ordering::Equal => self
-                .checksum
-                .zip(earlier.checksum)
-                .is_some_and(|(now, before)| now != before),
-            Ordering::Less => false,
-        }
     }
 }
 

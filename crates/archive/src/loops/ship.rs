@@ -10,6 +10,7 @@
 //! Invariants:
 //!
 //! - Only a leader that stores data ships. A follower only checks that it can access the backup.
+//! - A leader, and any member without a leader, learns within seconds that a recovery has replaced its cluster.
 //! - Only entries that are committed and durable on this member are shipped, because an upload cannot be retracted.
 //! - Nothing is shipped until the cluster time is known and the entries of earlier terms are applied.
 //! - The tracker is unlocked during I/O, so a hanging bucket cannot block the health checks.
@@ -24,6 +25,7 @@ use quorate_node::health::TICK;
 use quorate_node::roster::address_of;
 use quorate_node::storage::KnownPeers;
 use quorate_node::storage::ancestry::Ancestry;
+use quorate_node::succession::replacement;
 use quorate_raft::{MemberKind, RoleKind, Status, Term};
 
 use super::{SHIP_EVERY, Schedule};
@@ -32,8 +34,9 @@ use crate::archiver::{Archiver, Setup};
 use crate::error::ArchiveError;
 use crate::log_prefix;
 use crate::objects::Writer;
-use crate::placement::Placement;
-use crate::shipper::{Shipment, Shipper, Source, Succession};
+use crate::policy::WATCH_EVERY;
+use crate::shipper::{Shipment, Shipper, Source};
+use crate::standing;
 use crate::tracker::{Task, Tracker};
 
 /// The loop that uploads the log.
@@ -45,6 +48,9 @@ pub struct ShipLoop {
     schedule: Schedule,
     /// The error of the last attempt to append a chunk, if that attempt failed.
     append_error: Option<ArchiveError>,
+    /// The monotonic time at which a member that does not ship next looks for a takeover.
+    watch_at: Duration,
+    is_replaced: bool,
 }
 
 impl ShipLoop {
@@ -55,7 +61,15 @@ impl ShipLoop {
             term: None,
             schedule: Schedule::IMMEDIATE,
             append_error: None,
+            watch_at: Duration::ZERO,
+            is_replaced: false,
         }
+    }
+
+    /// True once the backup has shown that a recovery has replaced the cluster. The caller must then stop the node.
+    #[must_use]
+    pub fn is_replaced(&self) -> bool {
+        self.is_replaced
     }
 
     /// The number of the lineage that this member is writing.
@@ -81,14 +95,24 @@ impl ShipLoop {
             // An empty directory must not raise a warning before the first backup, or on a witness, which never writes.
             // `had_backup` is true once any write has been restorable.
             let expects_backup = stores_data && tracker.timeline.had_backup();
+            let is_lagging = stores_data && tracker.timeline.lag(member.now()) > 2 * SHIP_EVERY;
             drop(tracker);
             if expects_backup && self.schedule.is_due(now) {
                 self.check_access(member);
+            }
+            // A leader that uploads its log watches for all of its followers.
+            let is_unwatched = is_lagging || status.leader.is_none_or(|leader| leader == status.id);
+            if is_unwatched && now >= self.watch_at {
+                self.watch(member, status);
             }
             return TICK;
         };
         // The cluster time is unknown, and the local clock alone could give restore points wrong timestamps.
         let Some(present) = present else {
+            drop(tracker);
+            if now >= self.watch_at {
+                self.watch(member, status);
+            }
             return TICK;
         };
         // The tracker drops its head when a check finds that the bucket contradicts it. The shipper must then find the
@@ -108,35 +132,29 @@ impl ShipLoop {
             .is_some_and(|index| present.index >= index);
         // `is_idle` means that everything is uploaded and no heartbeat (an empty chunk) is due. Testing it here is only
         // an optimization, because the shipper tests it too.
-        if !is_due || !has_caught_up || self.shipper.is_idle(present.index, now) {
+        let is_idle = self.shipper.is_idle(present.index, now) && !self.shipper.is_watch_due(now);
+        if !is_due || !has_caught_up || is_idle {
             return TICK;
         }
 
         let last_shipped_point = tracker.head().map(|head| head.reached.index);
         let points = tracker.timeline.points(last_shipped_point, present);
-        let mut succession = Succession {
-            predecessor: tracker.predecessor,
-            ancestry: Ancestry::default(),
-            first_seen_end: tracker.first_seen_end(),
-            running: running_members(&tracker, status),
-        };
+        let has_pending_takeover = tracker.has_pending_takeover();
         let shared_directory = tracker.shared_directory;
         let prefix = tracker.log_prefix.known;
         let had_backup = tracker.timeline.had_backup();
         self.shipper.note_diverged(tracker.diverged);
         drop(tracker);
 
-        if self.shipper.head().is_none() {
-            match Ancestry::read(member.setup.disk.as_ref()) {
-                Ok(ancestry) => succession.ancestry = ancestry,
-                // This attempt takes over nothing, but can still continue the cluster's own lineage.
-                Err(_) => succession = Succession::default(),
-            }
-        }
+        let ancestry = match self.shipper.head() {
+            Some(_) => Ancestry::default(),
+            None => ancestry_of(member),
+        };
         let source = Source {
             writer: &writer_identity(&member.setup, status, shared_directory),
-            voters: &voters(status, &succession.running),
-            succession: &succession,
+            addresses: &voter_addresses(status),
+            ancestry: &ancestry,
+            has_pending_takeover,
             log: &member.log,
             prefix,
             // Beyond the durable index, this member's disk may still hold entries other than the committed ones.
@@ -165,8 +183,10 @@ impl ShipLoop {
         let had_head = self.shipper.head().is_some();
         let outcome = self.shipper.step(source);
         let head = self.shipper.head();
+        if outcome == Err(ArchiveError::Replaced) {
+            self.on_replaced(member);
+        }
         let mut tracker = member.tracker.lock();
-        tracker.note_first_seen_end(self.shipper.take_first_seen_end());
         if outcome == Err(ArchiveError::Diverged) {
             tracker.diverged = tracker.diverged.max(self.shipper.diverged());
         }
@@ -195,6 +215,25 @@ impl ShipLoop {
         let error = outcome.err().or_else(|| self.append_error.clone());
         member.record(term, Task::Ship(head), error);
         delay
+    }
+
+    fn watch(&mut self, member: &Archiver, status: &Status) {
+        let archive = &member.setup.archive;
+        let shared_directory = member.tracker.lock().shared_directory;
+        let claimant =
+            writer_identity(&member.setup, status, shared_directory).claimant(&ancestry_of(member));
+        // An unreadable backup shows no replacement.
+        let tips = archive.lineages().and_then(|lineages| archive.tips(&lineages));
+        if tips.is_ok_and(|tips| standing::is_replaced(&tips, &claimant)) {
+            self.on_replaced(member);
+        }
+        self.watch_at = member.uptime() + WATCH_EVERY;
+    }
+
+    fn on_replaced(&mut self, member: &Archiver) {
+        // After a failure, the next start reads the backup again.
+        let _ = replacement::record(member.setup.disk.as_ref(), member.setup.identity.cluster);
+        self.is_replaced = true;
     }
 
     fn check_access(&mut self, member: &Archiver) {
@@ -231,33 +270,18 @@ fn follower_access_error(archive: &Archive) -> Option<ArchiveError> {
     }
 }
 
-/// The members that have been heard from. One that is only configured may still be running in another cluster.
-fn running_members(tracker: &Tracker, status: &Status) -> Placement {
-    let nodes = tracker.seats.keys();
-    Placement {
-        addresses: nodes
-            .filter_map(|node| address_of(&status.configuration, *node))
-            .collect(),
-        seats: tracker.seats.values().flatten().copied().collect(),
-    }
+/// If the file cannot be read, the cluster can still continue its own lineage.
+fn ancestry_of(member: &Archiver) -> Ancestry {
+    Ancestry::read(member.setup.disk.as_ref()).unwrap_or_default()
 }
 
-/// The placement recorded in each chunk. It has no addresses unless every quorum needs a majority of them.
-fn voters(status: &Status, running: &Placement) -> Placement {
+fn voter_addresses(status: &Status) -> BTreeSet<String> {
     let members = &status.configuration;
-    let mut addresses = BTreeSet::from_iter(
-        members
-            .voters()
-            .iter()
-            .filter_map(|node| address_of(members, *node)),
-    );
-    if members.is_joint() || addresses.len() != members.voters().len() {
-        addresses.clear();
-    }
-    Placement {
-        addresses,
-        seats: running.seats.clone(),
-    }
+    members
+        .voters()
+        .iter()
+        .filter_map(|node| address_of(members, *node))
+        .collect()
 }
 
 /// The identity recorded in each chunk. Clusters with the same settings have the same cluster ID, so a leader

@@ -19,13 +19,13 @@ use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::codec::{Incarnation, stored};
+use quorate_node::recovery::Successor;
 use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::entry::weight_of;
 use quorate_raft::{Entry, EntryId, Index, Term};
 
 use super::{BaseEnd, LogChunk, Point, Recent, Writer, millis_of, time_at};
 use crate::names::{Lineage, NUMBER_LIMIT};
-use crate::placement::Placement;
 
 impl LogChunk {
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -62,9 +62,17 @@ impl LogChunk {
             closed_for: self.closed_for.map(|lineage| lineage.0),
             highest_before: self.highest_before,
             closes_earlier: self.closes_earlier,
-            restored_as: self.restored_as.map(|cluster| cluster.0),
-            addresses: self.voters.addresses.iter().cloned().collect(),
-            seats: self.voters.seats.iter().copied().collect(),
+            successor_cluster: match self.successor {
+                Some(Successor::Cluster(cluster)) => Some(cluster.0),
+                Some(Successor::Recovery(_)) | None => None,
+            },
+            successor_recovery: match self.successor {
+                Some(Successor::Recovery(nonce)) => Some(nonce),
+                Some(Successor::Cluster(_)) | None => None,
+            },
+            claim: self.claim,
+            watches_for_claims: self.watches_for_claims,
+            addresses: self.addresses.iter().cloned().collect(),
             retention_clock: self.retention_clock.map(millis_of),
         };
         wire.encode_to_vec()
@@ -106,11 +114,13 @@ impl LogChunk {
             closed_for: wire.closed_for.map(Lineage),
             highest_before: wire.highest_before,
             closes_earlier,
-            restored_as: wire.restored_as.map(ClusterId),
-            voters: Placement {
-                addresses: wire.addresses.into_iter().collect(),
-                seats: wire.seats.into_iter().collect(),
-            },
+            successor: wire
+                .successor_cluster
+                .map(|id| Successor::Cluster(ClusterId(id)))
+                .or(wire.successor_recovery.map(Successor::Recovery)),
+            claim: wire.claim,
+            watches_for_claims: wire.watches_for_claims,
+            addresses: wire.addresses.into_iter().collect(),
             retention_clock: wire.retention_clock.map(time_at),
         })
     }
@@ -216,14 +226,19 @@ struct WireLog {
     #[prost(bool, tag = "13")]
     closes_earlier: bool,
     #[prost(fixed64, optional, tag = "14")]
-    restored_as: Option<u64>,
+    successor_cluster: Option<u64>,
     #[prost(string, repeated, tag = "15")]
     addresses: Vec<String>,
-    #[prost(fixed64, repeated, tag = "16")]
-    seats: Vec<u64>,
+    // Release 0.2.3 wrote tag 16.
     /// In milliseconds since 1970.
     #[prost(uint64, optional, tag = "17")]
     retention_clock: Option<u64>,
+    #[prost(fixed64, optional, tag = "18")]
+    successor_recovery: Option<u64>,
+    #[prost(fixed64, optional, tag = "19")]
+    claim: Option<u64>,
+    #[prost(bool, tag = "20")]
+    watches_for_claims: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]

@@ -61,7 +61,6 @@ pub(super) fn load_base<M: Machine>(
         lineage: base.name.lineage.0,
         later_lineages: 0,
         skips_writes: false,
-        predecessor: None,
         highest_revision: 0,
     })
 }

@@ -4,12 +4,12 @@
 //! *head* summarizes the last chunk. A *heartbeat* is a chunk without entries, which shows that an idle cluster is
 //! running. A *restore point* is a log index with its revision and time.
 //!
-//! Without a head, a step reads the bucket and lets [`ownership`] choose a lineage. With a head, it appends one chunk.
+//! Without a head, a step reads the bucket and lets [`ownership`] choose a lineage. With a head, it appends one chunk,
+//! or looks for the claim of a [takeover](crate::takeover) if there is nothing to append.
 //!
-//! A *tip* is the end of a lineage's log as read from the bucket. A chunk's *lease* is the time within which its
-//! writer, if it is still running, adds another. The caller ships only on a leader that stores commands (not a
-//! witness), and only after it has applied the entries of earlier terms, so that its state is current. A lineage is
-//! *open* until it is *closed* in favor of a successor, after which no leader continues it.
+//! A *tip* is the end of a lineage's log as read from the bucket. The caller ships only on a leader that stores
+//! commands (not a witness), and only after it has applied the entries of earlier terms, so that its state is current.
+//! A lineage is *open* until it is *closed*, after which no leader continues it.
 //!
 //! Invariants:
 //!
@@ -23,25 +23,26 @@
 //! See `docs/internals/design/backup.md`.
 
 mod ownership;
-mod succession;
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use quorate_node::health::EntryChecksums;
+use quorate_node::recovery::Successor;
+use quorate_node::startup::Claimant;
 use quorate_node::storage::LogReader;
+use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::entry::weight_of;
 use quorate_raft::{Entry, Index};
 
-use self::ownership::{Claim, Ownership};
-pub(crate) use self::succession::Succession;
-use crate::archive::{Archive, Base, Tip};
+use self::ownership::{Decision, Ownership};
+use crate::archive::{Archive, Tip};
 use crate::bucket::Creation;
 use crate::error::ArchiveError;
 use crate::head::Head;
 use crate::names::Lineage;
 use crate::objects::{COMPARED_ENTRIES, LogChunk, Point, Writer};
-use crate::placement::Placement;
-use crate::policy::{MAX_HEARTBEAT_INTERVAL, Policy};
+use crate::policy::{MAX_HEARTBEAT_INTERVAL, Policy, WATCH_EVERY};
 use crate::recent::{read, read_recent};
 use crate::retention_clock::RetentionClock;
 
@@ -53,6 +54,10 @@ pub(crate) struct Shipper {
     head: Option<Head>,
     /// The monotonic time of the last upload, from which the next heartbeat is scheduled.
     written_at: Duration,
+    /// The monotonic time at which the name of the next chunk was last found unused.
+    watched_at: Duration,
+    /// True if the lineage ends with a claim, which the next chunk answers.
+    must_object: bool,
     ownership: Ownership,
     retention_clock: RetentionClock,
 }
@@ -62,10 +67,12 @@ pub(crate) struct Shipper {
 pub(crate) struct Source<'a> {
     /// The identity to record in each chunk.
     pub(crate) writer: &'a Writer,
-    /// The placement to record in each chunk.
-    pub(crate) voters: &'a Placement,
-    /// The evidence for a takeover. It is used only by a step that starts without a head.
-    pub(crate) succession: &'a Succession,
+    /// The addresses to record in each chunk.
+    pub(crate) addresses: &'a BTreeSet<String>,
+    /// How the cluster was created. It is used only by a step that starts without a head.
+    pub(crate) ancestry: &'a Ancestry,
+    /// True if the recovery that created the cluster could not reach this location, and has left its takeover pending.
+    pub(crate) has_pending_takeover: bool,
     pub(crate) log: &'a LogReader,
     /// The checksums of the entries just before `log`, if another member has supplied them.
     pub(crate) prefix: Option<EntryChecksums>,
@@ -90,6 +97,17 @@ pub(crate) enum Shipment {
     Partial,
 }
 
+impl Writer {
+    /// Describes the writer's cluster, which has this ancestry, for a comparison with the takeovers in a backup.
+    pub(crate) fn claimant(&self, ancestry: &Ancestry) -> Claimant {
+        Claimant {
+            cluster: self.cluster,
+            directories: Some(self.directories.clone()),
+            recovery: ancestry.recovery.map(|attempt| attempt.nonce),
+        }
+    }
+}
+
 impl Shipper {
     pub(crate) fn new(archive: Archive, policy: Policy) -> Self {
         Self {
@@ -97,7 +115,9 @@ impl Shipper {
             policy,
             head: None,
             written_at: Duration::ZERO,
-            ownership: Ownership::new(policy.lease()),
+            watched_at: Duration::ZERO,
+            must_object: false,
+            ownership: Ownership::default(),
             retention_clock: RetentionClock::default(),
         }
     }
@@ -110,11 +130,6 @@ impl Shipper {
 
     pub(crate) fn head(&self) -> Option<Head> {
         self.head
-    }
-
-    /// Returns a new value for [`Succession::first_seen_end`], which the caller must store and pass to later steps.
-    pub(crate) fn take_first_seen_end(&mut self) -> Option<(u64, u64)> {
-        self.ownership.first_seen_end.take()
     }
 
     /// The newest lineage that is known to conflict with the cluster's committed entries.
@@ -141,9 +156,14 @@ impl Shipper {
     /// Whether the lineage contains the entries up to `applied` and no heartbeat is due.
     pub(crate) fn is_idle(&self, applied: Index, now: Duration) -> bool {
         let is_shipped = self.head.is_some_and(|head| head.last >= applied);
-        // Without heartbeats, a restored cluster would assume that this one has stopped, and take over its backup.
+        // A heartbeat shows a restore by time that the state was still current.
         let is_heartbeat_due = now >= self.written_at + self.policy.heartbeat_every;
-        is_shipped && !is_heartbeat_due
+        is_shipped && !is_heartbeat_due && !self.must_object
+    }
+
+    /// Whether it is time for an idle leader to look for a takeover.
+    pub(crate) fn is_watch_due(&self, now: Duration) -> bool {
+        now >= self.written_at.max(self.watched_at) + WATCH_EVERY
     }
 
     /// Finds the head, or appends one chunk.
@@ -153,8 +173,11 @@ impl Shipper {
             return Ok(Shipment::Nothing);
         };
         // A lineage that starts at index zero has no entry checksums by which a later leader could recognize it.
-        if goal.index == Index::ZERO || self.is_idle(goal.index, source.now) {
+        if goal.index == Index::ZERO {
             return Ok(Shipment::Nothing);
+        }
+        if self.is_idle(goal.index, source.now) {
+            return self.watch(source.now);
         }
 
         // `take` leaves no head behind if the step fails.
@@ -167,11 +190,32 @@ impl Shipper {
         };
         self.ownership.note_writing(head.lineage);
 
-        if head.last >= goal.index {
+        if head.last >= goal.index && !self.must_object {
             Ok(Shipment::All)
         } else {
             Ok(Shipment::Partial)
         }
+    }
+
+    /// Reads the name of the next chunk, which another writer may have taken.
+    fn watch(&mut self, now: Duration) -> Result<Shipment, ArchiveError> {
+        let Some(head) = self.head.filter(|_| self.is_watch_due(now)) else {
+            return Ok(Shipment::Nothing);
+        };
+        // A failed read has changed nothing, so it keeps the head.
+        let Some(chunk) = self.archive.chunk(head.lineage, head.next.object)? else {
+            self.watched_at = now;
+            return Ok(Shipment::Nothing);
+        };
+        self.head = self.after_claim(head, &chunk);
+        Ok(Shipment::Partial)
+    }
+
+    /// Returns the head after `next` if that is a claim. Finding the head again would take too many requests to be sure
+    /// of objecting in time.
+    fn after_claim(&mut self, head: Head, next: &LogChunk) -> Option<Head> {
+        self.must_object = next.claim.is_some() && head.is_continued_by(next);
+        self.must_object.then(|| head.followed_by(next))
     }
 
     /// Finds or starts this cluster's lineage. Returns `None` after losing a race with another writer.
@@ -195,22 +239,23 @@ impl Shipper {
 
         match self.ownership.decide(&tips, &bases, source)? {
             // The lineage is open and ends with entries that are in the local log. `tip.last` is its last chunk number.
-            Claim::Continue { tip, chunk } => {
+            Decision::Continue { tip, chunk } => {
                 // Release 0.2.0, which records no lease, tests the bucket only after it has written chunk 0.
                 let may_be_untested = tip.last == 0 && chunk.lease.is_none();
                 if may_be_untested {
                     self.require_conditional_writes(source.writer)?;
                 }
+                self.must_object = chunk.claim.is_some();
                 // From now on, this process can vouch for the time that passes.
                 self.retention_clock.read(chunk.retention_time(), source.now);
                 Ok(Some(Head::after(tip.lineage, tip.last, chunk)))
             }
             // No lineage can be continued, but this cluster may start one. `closing` is the open lineage it replaces.
-            Claim::Start { closing } => {
+            Decision::Start { closing } => {
                 // Test first, so that an unsuitable bucket is not left with a closed lineage and no successor.
                 self.require_conditional_writes(source.writer)?;
 
-                let next = next_lineage(&lineages, &tips, &bases);
+                let next = self.archive.next_lineage(&tips)?;
                 // `Exists` means that the lineage has grown since the decision, so its writer may be running. Starting
                 // the successor anyway could leave two open lineages, which makes a restore ambiguous.
                 if let Some(tip) = closing
@@ -220,21 +265,24 @@ impl Shipper {
                 }
                 self.begin(next, &tips, source, goal)
             }
+            // The next step finds the closing chunk that names this cluster.
+            Decision::CompleteTakeover(terms) => {
+                let successor = Successor::Cluster(source.writer.cluster);
+                // The ID of this member's directory is random.
+                let nonce = u64::try_from(source.writer.directories[0].0 >> 64).expect("64 bits remain");
+                let takeover = self.archive.claim(&terms, nonce)?;
+                takeover.complete(successor, goal.revision).map(|()| None)
+            }
         }
     }
 
-    /// Fails if the bucket allows the same name to be created twice. Two writers could then overwrite each other.
     fn require_conditional_writes(&self, writer: &Writer) -> Result<(), ArchiveError> {
-        // The first directory ID is this member's own, so concurrent probes by other members do not interfere.
-        let probe = format!("probe-{}", writer.directories[0]);
-        if self.archive.bucket.overwrites(&probe)? {
-            return Err(ArchiveError::Overwrites);
-        }
-        Ok(())
+        // The first directory ID is this member's own.
+        self.archive.require_conditional_writes(writer.directories[0])
     }
 
-    /// Closes a lineage permanently. The closing chunk takes the name of the previous writer's next chunk, so either
-    /// that writer is fenced off, or this call returns [`Creation::Exists`].
+    /// Closes one of this cluster's lineages. The closing chunk takes the name of the previous writer's next chunk, so
+    /// either that writer is fenced off, or this call returns [`Creation::Exists`].
     ///
     /// A crash before this step changes nothing. After it, the lineage is still restorable, and the next leader finds
     /// it closed and starts the successor. The closing chunk continues the newest readable chunk, so a restore does not
@@ -249,11 +297,13 @@ impl Shipper {
             .expect("only a lineage with a known writer is closed")
             .next();
         closing.closed_for = Some(successor);
+        // Without this, the chunk would look like a takeover by an earlier release.
+        closing.watches_for_claims = true;
         closing.highest_before = tip.revision_limit();
         self.create(tip.lineage, tip.last + 1, &closing)
     }
 
-    /// Claims a lineage by creating chunk 0. Returns `None` if that chunk already exists.
+    /// Starts a lineage by creating chunk 0. Returns `None` if that chunk already exists.
     ///
     /// A crash before the creation leaves at most empty directories, which the next attempt reuses. After it, the next
     /// leader continues the lineage. Nothing in it is restorable until its first full backup is finished.
@@ -265,12 +315,14 @@ impl Shipper {
         goal: Point,
     ) -> Result<Option<Head>, ArchiveError> {
         let highest_before = self.archive.highest_revision(tips)?;
-        // This lineage will expire the cluster's earlier ones, so it continues their retention clock.
-        let own_chunks = tips
+        // This lineage will expire the earlier ones, so it continues their retention clock.
+        let recorded = tips
             .iter()
-            .filter(|tip| tip.is_of(source.writer))
-            .filter_map(Tip::object);
-        let recorded = own_chunks.map(LogChunk::retention_time).max();
+            .filter_map(Tip::object)
+            .map(LogChunk::retention_time)
+            // A takeover from an unknown writer records no time.
+            .filter(|time| *time > SystemTime::UNIX_EPOCH)
+            .max();
         let first = LogChunk {
             writer: source.writer.clone(),
             after: goal.index,
@@ -284,8 +336,10 @@ impl Shipper {
             closed_for: None,
             highest_before,
             closes_earlier: false,
-            restored_as: None,
-            voters: source.voters.clone(),
+            successor: None,
+            claim: None,
+            watches_for_claims: true,
+            addresses: source.addresses.clone(),
             retention_clock: Some(
                 self.retention_clock
                     .read(recorded.unwrap_or(goal.time), source.now),
@@ -294,6 +348,7 @@ impl Shipper {
 
         self.archive.bucket.create_folder(&lineage.directory())?;
         self.written_at = source.now;
+        self.must_object = false;
         Ok(match self.create(lineage, 0, &first)? {
             Creation::Created => Some(Head::after(lineage, 0, &first)),
             Creation::Exists => None,
@@ -320,22 +375,18 @@ impl Shipper {
         );
         let creation = self.create(head.lineage, head.next.object, &chunk)?;
         self.written_at = source.now;
-
-        Ok(match creation {
-            Creation::Created => Some(Head {
-                // Expiry waits for the previous writer's lease, which may be longer than this member's.
-                inherited_lease: head.inherited_lease,
-                ..Head::after(head.lineage, head.next.object, &chunk)
-            }),
-            Creation::Exists => None,
-        })
+        self.must_object = false;
+        if creation == Creation::Created {
+            return Ok(Some(head.followed_by(&chunk)));
+        }
+        let winner = self.archive.chunk(head.lineage, head.next.object)?;
+        Ok(winner.and_then(|chunk| self.after_claim(head, &chunk)))
     }
 
     /// Whether to read the previous chunk before appending. If the bucket was emptied or replaced, the next name may
     /// be unused, and the entries would follow a gap or end up in another cluster's lineage.
     fn must_confirm_head(&self, head: &Head, goal: Point) -> bool {
-        // In object storage, the read would double an idle cluster's requests. A stray heartbeat contains no entries,
-        // so it cannot change a restored state.
+        // A stray heartbeat contains no entries, so it cannot change a restored state.
         let is_heartbeat = goal.index <= head.last;
         // Only the longest interval is meant to minimize billed requests. On a file system, the read is free.
         let is_infrequent = self.policy.heartbeat_every >= MAX_HEARTBEAT_INTERVAL;
@@ -386,8 +437,10 @@ impl Shipper {
             closed_for: None,
             highest_before: head.highest_before,
             closes_earlier: head.closes_earlier,
-            restored_as: None,
-            voters: source.voters.clone(),
+            successor: None,
+            claim: None,
+            watches_for_claims: true,
+            addresses: source.addresses.clone(),
             retention_clock: Some(self.retention_clock.read(head.retention_time, source.now)),
         }
     }
@@ -407,24 +460,6 @@ fn current_as_of(head: &Head, last: Index, chunk_points: &[Point], all_points: &
         return latest.time;
     }
     chunk_points.last().map_or(head.as_of, |point| point.time)
-}
-
-/// Chooses the number of a new lineage. `lineages` is sorted oldest first.
-fn next_lineage(lineages: &[Lineage], tips: &[Tip], bases: &[Base]) -> Lineage {
-    let Some(&newest) = lineages.last() else {
-        return Lineage(1);
-    };
-    let has_log = tips.iter().any(|tip| tip.lineage == newest);
-    let has_base = bases.iter().any(|base| base.name.lineage == newest);
-    // With a log, the number is taken. With only full backups left, reusing it would attach this cluster's log to the
-    // state of another history.
-    if has_log || has_base {
-        Lineage(newest.0 + 1)
-    } else {
-        // Another writer may be about to create chunk 0 in this empty directory. Competing for the same name lets
-        // only one succeed, whereas the next number would leave two open lineages.
-        newest
-    }
 }
 
 /// Limits one read of the local log, and with it the memory used in addition to the chunk itself.

@@ -12,7 +12,7 @@
 use std::time::UNIX_EPOCH;
 
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::recovery::{Condition, Data, LogSummary, Source, SourceId};
+use quorate_node::recovery::{Condition, Data, FirstBackup, LogSummary, Source, SourceId, Successor, Upload};
 use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::{EntryId, Index};
 
@@ -61,7 +61,12 @@ impl Archive {
                 .latest_state(lineage, tip)?
                 .or_else(|| open_end.map(unrestorable));
             if let Some((data, chunk)) = data.as_mut().zip(tip.and_then(Tip::object)) {
-                data.directories.clone_from(&chunk.writer.directories);
+                data.is_replaced = chunk.successor.is_some();
+                data.upload = Some(Upload {
+                    cluster: chunk.writer.cluster,
+                    last: chunk.last(),
+                    addresses: chunk.addresses.clone(),
+                });
             }
             let id = SourceId::Backup(Some(lineage.0));
             sources.extend(data.map(|data| Source { id, data }));
@@ -78,16 +83,23 @@ impl Archive {
         Ok(sources)
     }
 
-    /// True if the newest lineage still belongs to `cluster`, and has no entry after `last`. Downloads only one chunk.
+    /// Reports how far `cluster` is from having a backup here. Downloads one chunk of each lineage.
     ///
     /// # Errors
     /// Returns an error if the backup location cannot be read.
     #[doc(hidden)]
-    pub fn ends_within(&self, cluster: ClusterId, last: Index) -> Result<bool, ArchiveError> {
-        let tip = self.newest_tip()?;
-        Ok(tip.as_ref().and_then(Tip::object).is_some_and(|chunk| {
-            chunk.writer.cluster == cluster && chunk.restored_as.is_none() && chunk.last() <= last
-        }))
+    pub fn first_backup_of(&self, cluster: ClusterId) -> Result<FirstBackup, ArchiveError> {
+        let tips = self.tips(&self.lineages()?)?;
+        let is_own =
+            |tip: &&Tip| tip.is_open && tip.object().is_some_and(|chunk| chunk.writer.cluster == cluster);
+        let Some(tip) = tips.iter().find(is_own) else {
+            return Ok(FirstBackup::Uploading(0));
+        };
+        let bases = self.bases(tip.lineage)?;
+        if bases.iter().any(|base| base.end().is_ok()) {
+            return Ok(FirstBackup::Restorable);
+        }
+        Ok(FirstBackup::Uploading(bases.iter().map(Base::bytes).sum()))
     }
 
     /// True if the keys decrypt the first chunk or a base of a lineage that `cluster` has written.
@@ -245,8 +257,12 @@ fn restored_successor(tips: &[Tip]) -> Option<Source> {
     let newest = tips.first()?;
     let chunk = newest.object()?;
     let mut latest_chunks = tips.iter().take(2).filter_map(Tip::object);
-    let closing = latest_chunks.find(|chunk| chunk.restored_as.is_some())?;
-    let cluster = chunk.restored_as.unwrap_or(chunk.writer.cluster);
+    let named_cluster = |chunk: &LogChunk| match chunk.successor? {
+        Successor::Cluster(cluster) => Some(cluster),
+        Successor::Recovery(_) => None,
+    };
+    let closing = latest_chunks.find(|chunk| named_cluster(chunk).is_some())?;
+    let cluster = named_cluster(chunk).unwrap_or(chunk.writer.cluster);
     let lineage = closing.closed_for?.max(newest.lineage);
     // The original cluster was only unreachable, and has started the next lineage itself.
     if cluster == closing.writer.cluster {

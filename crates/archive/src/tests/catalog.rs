@@ -8,39 +8,24 @@ use super::*;
 
 #[test]
 fn ordinary_successor_is_chosen_without_losses() {
-    assert_eq!(losses(&taken_over_at("abc", 30), "a"), Ok(vec![]));
-    assert_eq!(losses(&taken_over_at("xyz", 30), "x"), Ok(vec![]));
-    assert_eq!(losses(&taken_over_at("xyz", 30), "m"), Ok(vec![]));
+    assert_eq!(losses(&taken_over(30)), Ok(vec![]));
 }
 
 #[test]
 fn closed_lineage_with_missed_writes_is_listed_as_a_loss() {
     let closed = Loss::OtherHistory(SourceId::Backup(Some(1)));
-    assert_eq!(losses(&taken_over_at("abc", 25), "a"), Ok(vec![closed]));
+    assert_eq!(losses(&taken_over(25)), Ok(vec![closed]));
 }
 
-#[test]
-fn operator_must_choose_if_the_successor_may_be_a_drill() {
-    for (accounted, address) in [(30, "a"), (25, "a"), (25, "m")] {
-        let outcome = losses(&taken_over_at("xyz", accounted), address);
-        assert!(
-            matches!(outcome, Err(PlanError::SplitBrain(_))),
-            "{accounted} at {address}: {outcome:?}"
-        );
-    }
-}
-
-/// Returns a backup whose first lineage has 30 entries from the addresses "abc". A cluster at `addresses` has closed
-/// it, after a recovery that saw the entries up to `accounted`.
-pub(super) fn taken_over_at(addresses: &str, accounted: u64) -> TestBackup {
+/// Returns a backup whose first lineage has 30 entries. Another cluster has closed it, after a recovery that saw the
+/// entries up to `accounted`.
+fn taken_over(accounted: u64) -> TestBackup {
     let backup = TestBackup::load();
-    put_placed_heartbeat(&backup);
-    let mut closing = backup.chunk(4).next();
+    let mut closing = backup.chunk(3).next();
     closing.closed_for = Some(Lineage(2));
-    backup.put_chunk(5, &closing);
+    backup.put_chunk(4, &closing);
 
-    let mut first = foreign_heartbeat_after(&backup.chunk(0));
-    first.voters = placement(addresses, 2);
+    let first = foreign_heartbeat_after(&backup.chunk(0));
     backup.put(Lineage(2).log_object(0), &first.encode());
 
     let base = backup.archive.bases(LINEAGE).unwrap().remove(0);
@@ -59,11 +44,11 @@ pub(super) fn taken_over_at(addresses: &str, accounted: u64) -> TestBackup {
     backup
 }
 
-/// Plans the recovery of one empty member at `address`.
-fn losses(backup: &TestBackup, address: &str) -> Result<Vec<Loss>, PlanError> {
+/// Plans the recovery of one empty member.
+fn losses(backup: &TestBackup) -> Result<Vec<Loss>, PlanError> {
     let mut survey = recovery::Survey::default();
     let peer = Peer {
-        address: address.to_owned(),
+        address: "a:1".to_owned(),
         kind: MemberKind::Full,
         site: Site::Primary,
     };
@@ -71,7 +56,7 @@ fn losses(backup: &TestBackup, address: &str) -> Result<Vec<Loss>, PlanError> {
     survey
         .reports
         .insert(survey.local.clone(), MemberReport::default());
-    survey.external = backup.archive.catalog(None).unwrap().sources_for(&survey);
+    survey.external = backup.archive.catalog(None).unwrap();
 
     let plan = recovery::plan(&survey, &Intent::Repair)?;
     assert_eq!(plan.rebuild().unwrap().source.id, SourceId::Backup(Some(2)));

@@ -74,10 +74,6 @@ impl TestBackup {
         self.bucket.objects.lock().insert(name, sealed);
     }
 
-    pub(super) fn remove_chunk(&self, number: u64) {
-        self.bucket.objects.lock().remove(&LINEAGE.log_object(number));
-    }
-
     pub(crate) fn truncate_chunk(&self, number: u64) {
         let mut objects = self.bucket.objects.lock();
         let bytes = objects.get_mut(&LINEAGE.log_object(number)).unwrap();
@@ -205,8 +201,11 @@ impl Bucket for MemoryBucket {
 
     fn create(&self, name: &str, bytes: Bytes) -> Result<Creation, BucketError> {
         assert!(*self.is_writable.lock(), "unexpected creation of {name}");
-        let previous = self.objects.lock().insert(name.to_owned(), bytes);
-        assert_eq!(previous, None, "{name} exists");
+        let mut objects = self.objects.lock();
+        if objects.contains_key(name) {
+            return Ok(Creation::Exists);
+        }
+        objects.insert(name.to_owned(), bytes);
         Ok(Creation::Created)
     }
 

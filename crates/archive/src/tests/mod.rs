@@ -1,10 +1,11 @@
 //! Checks that restores and surveys agree about a backup with corrupt, foreign or replaced objects.
 
 mod catalog;
+mod chunk_fields;
 pub(crate) mod fixture;
 mod golden;
-mod lease_wait;
 mod short_log;
+mod standing;
 mod takeover;
 
 use std::time::Duration;
@@ -14,7 +15,7 @@ use quorate_node::codec::frame::ClusterId;
 use self::fixture::{LINEAGE, TestBackup};
 use crate::names::{BaseName, Lineage, Piece};
 use crate::objects::LogChunk;
-use crate::{ArchiveError, Moment, Placement, Survey};
+use crate::{ArchiveError, Moment, Survey};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -62,14 +63,16 @@ fn own_heartbeat_shows_that_corrupt_chunk_was_empty() {
 }
 
 #[test]
-fn closing_chunk_does_not_hide_corrupt_chunk() {
-    let backup = TestBackup::load();
-    backup.truncate_chunk(3);
-    // A leader closed the lineage from its newest readable chunk, and crashed before it started the next lineage.
-    backup.put_chunk(4, &closing_chunk_after(&backup.chunk(2)));
+fn claim_or_closing_chunk_does_not_hide_corrupt_chunk() {
+    // Both are built from the newest readable chunk.
+    for chunk_after in [claim_after, closing_chunk_after] {
+        let backup = TestBackup::load();
+        backup.truncate_chunk(3);
+        backup.put_chunk(4, &chunk_after(&backup.chunk(2)));
 
-    assert_restore_stops_at_chunk_3(&backup);
-    assert_chunk_3_is_lost(&backup.verify());
+        assert_restore_stops_at_chunk_3(&backup);
+        assert_chunk_3_is_lost(&backup.verify());
+    }
 }
 
 #[test]
@@ -204,6 +207,13 @@ fn put_foreign_end_object(backup: &TestBackup) -> BaseName {
     name
 }
 
+fn claim_after(previous: &LogChunk) -> LogChunk {
+    LogChunk {
+        claim: Some(1),
+        ..previous.next()
+    }
+}
+
 fn closing_chunk_after(previous: &LogChunk) -> LogChunk {
     LogChunk {
         closed_for: Some(Lineage(2)),
@@ -220,21 +230,6 @@ fn highest_revision_covers_unreadable_chunks() {
         backup.truncate_chunk(number);
         assert!(highest() >= 30, "chunks from {number} on are corrupt");
     }
-}
-
-/// Each letter stands for an address.
-fn placement(addresses: &str, seat: u64) -> Placement {
-    Placement {
-        addresses: addresses.chars().map(String::from).collect(),
-        seats: [seat].into(),
-    }
-}
-
-/// Appends chunk 4, whose writer has the voters "a", "b" and "c", and seat 1.
-fn put_placed_heartbeat(backup: &TestBackup) {
-    let mut heartbeat = heartbeat_after(&backup.chunk(3));
-    heartbeat.voters = placement("abc", 1);
-    backup.put_chunk(4, &heartbeat);
 }
 
 fn heartbeat_after(previous: &LogChunk) -> LogChunk {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_node::health::{BackupReport, EntryChecksums};
 use quorate_node::storage::Storage;
+use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::{
     Config, Configuration, Entry, EntryId, GroupId, IncompleteLeader, Index, Limits, MemberKind, Node,
     NodeId, Payload, PeerMode, PeerStatus, Session, Status, Stored, Term, Write, WriteSeq,
@@ -15,7 +16,7 @@ use super::fixture::empty_storage;
 use super::*;
 use crate::log_prefix::LogPrefix;
 use crate::objects::{Point, Recent};
-use crate::shipper::{Shipment, Shipper, Source, Succession};
+use crate::shipper::{Shipper, Source};
 use crate::{Policy, log_prefix};
 
 #[test]
@@ -23,14 +24,14 @@ fn lineage_is_continued_with_the_checksums_of_a_peer() {
     let (backup, last) = backup_with_known_entries();
     for base in [Index(last.0 - 3), last] {
         let prefix = answer_of_peer(id(base), OWN);
-        assert_eq!(first_step(&backup, base, prefix), Ok(Shipment::All));
+        assert_eq!(first_step(&backup, base, prefix), Ok(LINEAGE));
     }
 }
 
 #[test]
-fn leader_waits_without_the_checksums() {
+fn leader_starts_another_lineage_without_the_checksums() {
     let (backup, last) = backup_with_known_entries();
-    assert_eq!(first_step(&backup, Index(last.0 - 3), None), WAITING);
+    assert_eq!(first_step(&backup, Index(last.0 - 3), None), Ok(Lineage(2)));
 }
 
 #[test]
@@ -45,7 +46,7 @@ fn checksums_of_a_peer_reveal_a_clone_that_diverged_before_the_local_log() {
 fn checksums_are_ignored_once_the_next_entry_is_compacted() {
     let (backup, last) = backup_with_known_entries();
     let prefix = answer_of_peer(id(last), OWN);
-    assert_eq!(first_step(&backup, last.next(), prefix), WAITING);
+    assert_eq!(first_step(&backup, last.next(), prefix), Ok(Lineage(2)));
 }
 
 #[test]
@@ -151,32 +152,36 @@ fn answer_of_peer(question: EntryId, command: &'static str) -> Option<EntryCheck
     log_prefix::answer(&storage.reader(), &[question]).unwrap()
 }
 
-/// Runs the first step of a leader whose log has [`OWN`] at each index after `base`.
+/// Runs the first step of a leader whose log has [`OWN`] at each index after `base`, and returns the lineage it writes.
 fn first_step(
     backup: &TestBackup,
     base: Index,
     prefix: Option<EntryChecksums>,
-) -> Result<Shipment, ArchiveError> {
+) -> Result<Lineage, ArchiveError> {
     let chunk = backup.chunk(LAST_CHUNK);
     let stored = Index(chunk.last().0 + 2);
     let mut storage = storage_with(entries(stored, OWN));
     storage.compact(id(base)).unwrap();
     storage.sync().unwrap();
 
-    Shipper::new(backup.archive.clone(), Policy::with_retention(HOUR)).step(&Source {
+    backup.allow_writes();
+    let mut shipper = Shipper::new(backup.archive.clone(), Policy::with_retention(HOUR));
+    shipper.step(&Source {
         writer: &chunk.writer,
-        voters: &Placement::default(),
-        succession: &Succession::default(),
+        addresses: &[].into(),
+        ancestry: &Ancestry::default(),
+        has_pending_takeover: false,
         log: &storage.reader(),
         prefix,
         stored,
         points: &[Point {
-            index: chunk.last(),
+            index: stored,
             ..chunk.start
         }],
         had_backup: true,
         now: Duration::ZERO,
-    })
+    })?;
+    Ok(shipper.head().unwrap().lineage)
 }
 
 fn storage_with(entries: Vec<Entry>) -> Storage {
@@ -208,4 +213,3 @@ const LAST_CHUNK: u64 = 4;
 const PEER: NodeId = NodeId(2);
 const TERM: Term = Term(1);
 const OWN: &str = "this cluster's command";
-const WAITING: Result<Shipment, ArchiveError> = Err(ArchiveError::Waiting(HOUR.as_secs()));

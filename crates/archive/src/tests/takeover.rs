@@ -1,55 +1,143 @@
-//! Tests for the record that an automatic restore leaves in the backup.
+//! Tests for the procedure that passes a backup location to a successor.
 
-use std::sync::Arc;
-
-use quorate_node::managed::Backup;
-use quorate_node::recovery::SourceId;
-use quorate_wal::locks::Mutex;
+use quorate_node::recovery::{SourceId, Successor, TakeoverTerms};
+use quorate_raft::Index;
 
 use super::*;
-use crate::{Policy, Takeover};
+use crate::Takeover;
 
 const SUCCESSOR: ClusterId = ClusterId(0xabc);
+const RECOVERY: Successor = Successor::Recovery(0x5eed);
 
-/// Returns a takeover that has seen the tip once, and its clock.
-fn watch(backup: &TestBackup) -> (Takeover, Arc<Mutex<Duration>>) {
-    let now = Arc::new(Mutex::new(Duration::ZERO));
-    let clock = Arc::clone(&now);
-    let policy = Policy::with_retention(HOUR);
-    let mut takeover = Takeover::new(backup.archive.clone(), policy, Box::new(move || *clock.lock()));
-    assert!(matches!(takeover.look(&Placement::default()), Backup::Leased(_)));
-    (takeover, now)
+#[test]
+fn silent_owner_is_replaced_and_stays_restorable() {
+    let backup = watched_backup();
+    let takeover = claim(&backup, &confirmed()).unwrap();
+    assert_eq!(takeover.objection_window(), Duration::from_secs(5));
+    assert_eq!(takeover.check(), Ok(()));
+    takeover.complete(RECOVERY, 1000).unwrap();
+
+    assert_eq!(backup.chunk(6).successor, Some(RECOVERY));
+    assert_eq!(backup.restore(Moment::Latest), Ok(30));
+    assert_eq!(backup.replay(Moment::Latest).unwrap().highest_revision, 1000);
 }
 
-fn closed_backup() -> TestBackup {
+#[test]
+fn any_chunk_after_the_claim_is_an_objection() {
+    let backup = watched_backup();
+    let takeover = claim(&backup, &confirmed()).unwrap();
+    backup.put_chunk(6, &heartbeat_after(&backup.chunk(5)));
+
+    assert_eq!(takeover.check(), Err(objection(&backup)));
+    assert_eq!(takeover.complete(RECOVERY, 1000), Err(objection(&backup)));
+    assert!(backup.archive.tips(&[LINEAGE]).unwrap()[0].is_open);
+}
+
+#[test]
+fn owner_that_wins_the_name_of_the_closing_chunk_has_objected_unless_it_is_overruled() {
+    for overrules_held in [false, true] {
+        let backup = watched_backup();
+        let terms = TakeoverTerms {
+            held: [owner(&backup)].into(),
+            overrules_held,
+            ..confirmed()
+        };
+        let takeover = claim(&backup, &terms).unwrap();
+        // An owner that is overruled gets no claim.
+        let last = 5 - u64::from(overrules_held);
+        let (tip, next) = (LINEAGE.log_object(last), LINEAGE.log_object(last + 1));
+        let heartbeat = heartbeat_after(&backup.chunk(last)).encode();
+        let sealed = backup.archive.keys.seal(&next, &heartbeat).unwrap();
+        backup.after_read(move |read, objects| {
+            if read == tip {
+                objects.insert(next.clone(), sealed.clone());
+            }
+        });
+
+        let outcome = takeover.complete(RECOVERY, 1000);
+        assert_eq!(outcome.err(), (!overrules_held).then(|| objection(&backup)));
+        assert_eq!(
+            backup.archive.tips(&[LINEAGE]).unwrap()[0].is_open,
+            !overrules_held
+        );
+    }
+}
+
+#[test]
+fn entries_that_the_plan_has_not_seen_are_an_objection() {
+    let backup = watched_backup();
+    let planned_until = |index| TakeoverTerms {
+        planned_ends: [(owner(&backup), Index(index))].into(),
+        ..confirmed()
+    };
+    assert_eq!(claim(&backup, &planned_until(29)).err(), Some(objection(&backup)));
+    claim(&backup, &planned_until(30)).unwrap();
+}
+
+#[test]
+fn unexamined_location_of_another_cluster_is_not_written_to() {
     let backup = TestBackup::load();
-    let (mut takeover, now) = watch(&backup);
-    *now.lock() = HOUR;
-    assert_eq!(takeover.look(&Placement::default()), Backup::Restorable);
-    backup.allow_writes();
-    takeover
-        .close_for(SUCCESSOR, 1000, &Placement::default())
+    let terms = TakeoverTerms {
+        held: [SUCCESSOR].into(),
+        ..TakeoverTerms::default()
+    };
+    let refusal = backup.archive.claim(&terms, 7).err();
+    assert_eq!(refusal, Some(ArchiveError::OtherCluster(owner(&backup).0)));
+}
+
+#[test]
+fn idle_leader_of_an_earlier_release_has_its_whole_lease_to_object() {
+    let backup = TestBackup::load();
+    backup.put_chunk(4, &heartbeat_after(&backup.chunk(3)));
+    assert_eq!(claim(&backup, &confirmed()).unwrap().objection_window(), HOUR);
+}
+
+#[test]
+fn later_takeover_takes_the_name_with_which_the_earlier_successor_would_start() {
+    let backup = closed_backup();
+    claim(&backup, &confirmed())
+        .unwrap()
+        .complete(RECOVERY, 2000)
         .unwrap();
-    backup
+
+    let first = backup.archive.chunk(Lineage(2), 0).unwrap().unwrap();
+    assert_eq!(
+        (first.successor, first.closed_for),
+        (Some(RECOVERY), Some(Lineage(3)))
+    );
+    assert_eq!(backup.restore(Moment::Latest), Ok(30));
+}
+
+#[test]
+fn lineage_without_an_intact_chunk_does_not_prevent_a_takeover() {
+    let backup = TestBackup::load();
+    (0..=3).for_each(|number| backup.truncate_chunk(number));
+    claim(&backup, &confirmed())
+        .unwrap()
+        .complete(RECOVERY, 0)
+        .unwrap();
+
+    let closing = backup.archive.chunk(Lineage(2), 0).unwrap().unwrap();
+    assert_eq!(closing.successor, Some(RECOVERY));
+    assert!(closing.highest_before >= 30);
+}
+
+#[test]
+fn earlier_successor_objects_by_starting_its_lineage() {
+    let backup = closed_backup();
+    let takeover = claim(&backup, &confirmed()).unwrap();
+    start_successor(&backup);
+    let outcome = takeover.complete(RECOVERY, 2000);
+    assert_eq!(outcome, Err(ArchiveError::OwnerRunning(SUCCESSOR.0)));
 }
 
 #[test]
 fn restored_cluster_is_visible_before_its_first_full_backup() {
     let backup = closed_backup();
-    let original = backup.chunk(3);
-    let mut first = heartbeat_after(&original);
-    first.writer.cluster = SUCCESSOR;
-
     for has_lineage in [false, true] {
         if has_lineage {
-            backup.put(Lineage(2).log_object(0), &first.encode());
+            start_successor(&backup);
         }
-        assert_eq!(
-            backup
-                .archive
-                .ends_within(original.writer.cluster, original.last()),
-            Ok(false)
-        );
         let [successor, _] = &backup.archive.sources().unwrap()[..] else {
             panic!("expected one source for each cluster");
         };
@@ -61,142 +149,55 @@ fn restored_cluster_is_visible_before_its_first_full_backup() {
 }
 
 #[test]
-fn copy_of_a_running_cluster_writes_nothing() {
-    let backup = TestBackup::load();
-    let (mut takeover, now) = watch(&backup);
-    *now.lock() = HOUR;
-    backup.put_chunk(4, &heartbeat_after(&backup.chunk(3)));
-    assert_eq!(takeover.look(&Placement::default()), Backup::Restorable);
-    takeover
-        .close_for(SUCCESSOR, 1000, &Placement::default())
+fn claim_and_closing_chunk_match_the_golden_file() {
+    let backup = watched_backup();
+    claim(&backup, &confirmed())
+        .unwrap()
+        .complete(RECOVERY, 1000)
         .unwrap();
+    let lines = [5, 6].map(|number| format!("{:x}\n", bytes::Bytes::from(backup.chunk(number).encode())));
+    assert_eq!(lines.concat(), include_str!("../../tests/golden/takeover-v1.hex"));
 }
 
-#[test]
-fn rewritten_last_chunk_shows_a_running_cluster() {
+/// Returns a backup whose chunk 4 is from a leader that looks for claims.
+pub(super) fn watched_backup() -> TestBackup {
     let backup = TestBackup::load();
-    let heartbeat = heartbeat_after(&backup.chunk(3));
+    let mut heartbeat = heartbeat_after(&backup.chunk(3));
+    heartbeat.watches_for_claims = true;
     backup.put_chunk(4, &heartbeat);
-    let (mut takeover, now) = watch(&backup);
+    backup
+}
 
-    *now.lock() = HOUR * 2;
-    backup.put_chunk(4, &heartbeat_after(&heartbeat));
+pub(super) fn claim(backup: &TestBackup, terms: &TakeoverTerms) -> Result<Takeover, ArchiveError> {
     backup.allow_writes();
-    takeover
-        .close_for(SUCCESSOR, 1000, &Placement::default())
-        .unwrap();
-    assert!(backup.archive.newest_tip().unwrap().unwrap().is_open);
+    backup.archive.claim(terms, 7)
 }
 
-#[test]
-fn corrupted_last_chunk_does_not_show_a_running_cluster() {
-    let backup = TestBackup::load();
-    let (mut takeover, now) = watch(&backup);
-
-    *now.lock() = HOUR;
-    backup.truncate_chunk(3);
-    backup.allow_writes();
-    takeover
-        .close_for(SUCCESSOR, 1000, &Placement::default())
-        .unwrap();
-    assert_eq!(backup.chunk(4).restored_as, Some(SUCCESSOR));
-}
-
-#[test]
-fn closing_chunk_matches_the_golden_file() {
-    let bytes = closed_backup().chunk(4).encode();
-    let hex = String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
-    assert_eq!(hex, include_str!("../../tests/golden/restored-as-v1.hex").trim());
-}
-
-#[test]
-fn repaired_or_deleted_chunk_does_not_show_a_running_cluster() {
-    let members = Placement::default();
-    for is_deleted in [false, true] {
-        let backup = TestBackup::load();
-        let intact = backup.chunk(3);
-        backup.truncate_chunk(3);
-        let (mut takeover, now) = watch(&backup);
-        if is_deleted {
-            backup.remove_chunk(3);
-            assert!(matches!(takeover.look(&members), Backup::Leased(_)));
-        }
-        backup.put_chunk(3, &intact);
-        assert!(matches!(takeover.look(&members), Backup::Leased(_)));
-
-        *now.lock() = HOUR;
-        backup.allow_writes();
-        takeover.close_for(SUCCESSOR, 1000, &members).unwrap();
-        assert_eq!(backup.chunk(4).restored_as, Some(SUCCESSOR));
+/// The terms of a plan that has shown the location's contents.
+pub(super) fn confirmed() -> TakeoverTerms {
+    TakeoverTerms {
+        covers_any_owner: true,
+        ..TakeoverTerms::default()
     }
 }
 
-#[test]
-fn copy_writes_nothing_if_the_original_stops_during_the_restore() {
-    let members = Placement::default();
-    let backup = TestBackup::load();
-    let (mut takeover, now) = watch(&backup);
-    put_placed_heartbeat(&backup);
-    assert_eq!(takeover.look(&members), Backup::Restorable);
-
-    *now.lock() = HOUR * 2;
-    takeover.close_for(SUCCESSOR, 1000, &members).unwrap();
-    assert!(backup.archive.newest_tip().unwrap().unwrap().is_open);
+fn closed_backup() -> TestBackup {
+    let backup = watched_backup();
+    let takeover = claim(&backup, &confirmed()).unwrap();
+    takeover.complete(Successor::Cluster(SUCCESSOR), 1000).unwrap();
+    backup
 }
 
-#[test]
-fn members_in_place_of_the_writer_restore_without_waiting() {
-    let backup = TestBackup::load();
-    put_placed_heartbeat(&backup);
-    let (mut takeover, _) = watch(&backup);
-    assert!(matches!(takeover.look(&placement("abc", 2)), Backup::Leased(_)));
-
-    let members = placement("abc", 1);
-    assert_eq!(takeover.look(&members), Backup::Restorable);
-    backup.allow_writes();
-    takeover.close_for(SUCCESSOR, 1000, &members).unwrap();
-    assert_eq!(backup.chunk(5).restored_as, Some(SUCCESSOR));
+fn start_successor(backup: &TestBackup) {
+    let mut first = heartbeat_after(&backup.chunk(3));
+    first.writer.cluster = SUCCESSOR;
+    backup.put(Lineage(2).log_object(0), &first.encode());
 }
 
-#[test]
-fn original_members_do_not_restore_a_successor_at_other_addresses() {
-    let backup = super::catalog::taken_over_at("xyz", 30);
-    let (mut takeover, now) = watch(&backup);
-    *now.lock() = HOUR * 2;
-    assert!(matches!(takeover.look(&placement("abc", 1)), Backup::Unknown(_)));
-    assert_eq!(takeover.look(&placement("xyz", 1)), Backup::Restorable);
+fn owner(backup: &TestBackup) -> ClusterId {
+    backup.chunk(0).writer.cluster
 }
 
-#[test]
-fn placement_matches_the_golden_file() {
-    let mut chunk = TestBackup::load().chunk(3).next();
-    let without_placement = chunk.encode().len();
-    chunk.voters = placement("ab", Placement::seat(b"boot", b"net:[1]", b"/data"));
-    let bytes = chunk.encode();
-    let hex = String::from_iter(
-        bytes[without_placement..]
-            .iter()
-            .map(|byte| format!("{byte:02x}")),
-    );
-    assert_eq!(hex, include_str!("../../tests/golden/placement-v1.hex").trim());
-    assert_eq!(LogChunk::decode(bytes.into()), Some(chunk));
-}
-
-#[test]
-fn retention_clock_matches_the_golden_file() {
-    let mut chunk = TestBackup::load().chunk(3).next();
-    assert_eq!(
-        chunk.retention_time(),
-        chunk.as_of,
-        "earlier releases record no reading"
-    );
-    let without_reading = chunk.encode().len();
-    chunk.retention_clock = Some(crate::objects::time_at(1_800_000_000_000));
-    let bytes = chunk.encode();
-    let hex = String::from_iter(bytes[without_reading..].iter().map(|byte| format!("{byte:02x}")));
-    assert_eq!(
-        hex,
-        include_str!("../../tests/golden/retention-clock-v1.hex").trim()
-    );
-    assert_eq!(LogChunk::decode(bytes.into()), Some(chunk));
+fn objection(backup: &TestBackup) -> ArchiveError {
+    ArchiveError::OwnerRunning(owner(backup).0)
 }

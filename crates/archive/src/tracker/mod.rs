@@ -17,12 +17,11 @@
 
 mod warnings;
 
-use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use quorate_node::codec::Incarnation;
 use quorate_node::health::{BackupReport, Finding, Verdict};
-use quorate_node::storage::predecessor::Predecessor;
+use quorate_node::storage::archived::url_checksum;
 use quorate_raft::{EntryId, Index, NodeId, Status, Term};
 
 pub use self::warnings::BackupProblem;
@@ -41,15 +40,11 @@ use crate::verifier::VerifiedBackup;
 #[derive(Debug)]
 pub(crate) struct Tracker {
     pub(crate) timeline: Timeline,
-    /// The cluster from which this one was restored or recovered, and whose backup location it may take over.
-    pub(crate) predecessor: Option<Predecessor>,
-    /// See [`Succession::first_seen_end`](crate::shipper::Succession::first_seen_end).
-    first_seen_end: Option<(u64, u64)>,
+    /// True if the recovery that created the cluster could not reach this location, and so has not taken it over.
+    pub(crate) was_takeover_pending: bool,
     /// The lineage that proves a rollback: its entries differ from this cluster's committed ones. Every member stores
     /// it until a leader can write the backup again, which needs an operator's decision.
     pub(crate) diverged: Option<Lineage>,
-    /// The members that have sent this process a health report, with their seats if known.
-    pub(crate) seats: BTreeMap<NodeId, Option<u64>>,
     /// The data directory ID that every leader lists in its log chunks, even after that member has left. It always
     /// originates from a head, so it cannot make this cluster related to another one.
     pub(crate) shared_directory: Option<Incarnation>,
@@ -101,23 +96,16 @@ pub(crate) enum Task {
 }
 
 impl Tracker {
-    pub(crate) fn new(
-        url: String,
-        settings: BackupSettings,
-        timeline: Timeline,
-        predecessor: Option<Predecessor>,
-    ) -> Self {
+    pub(crate) fn new(url: String, settings: BackupSettings, timeline: Timeline) -> Self {
         Self {
             timeline,
-            predecessor,
-            first_seen_end: None,
+            was_takeover_pending: false,
             diverged: None,
-            seats: BTreeMap::new(),
             shared_directory: None,
             log_prefix: LogPrefix::default(),
             access_error: None,
             problem: None,
-            agreement: Agreement::new(Self::url_checksum(&url), settings),
+            agreement: Agreement::new(url_checksum(&url), settings),
             verified: None,
             term_start: EntryId::ZERO,
             url,
@@ -126,19 +114,9 @@ impl Tracker {
         }
     }
 
-    /// Identifies a backup location in health reports and on disk. It must not change between releases.
-    pub(crate) fn url_checksum(url: &str) -> u32 {
-        crc32c::crc32c(url.trim_end_matches('/').as_bytes())
-    }
-
-    /// Where the previous writer's lineage ended when this cluster first saw it. It is dropped after the takeover.
-    pub(crate) fn first_seen_end(&self) -> Option<(u64, u64)> {
-        self.first_seen_end.filter(|_| !self.timeline.had_backup())
-    }
-
-    /// Keeps the earliest observation, because a later one would hide the chunks that were written in between.
-    pub(crate) fn note_first_seen_end(&mut self, end: Option<(u64, u64)>) {
-        self.first_seen_end = self.first_seen_end.into_iter().chain(end).min();
+    /// True if the leader must complete a recovery's takeover. That is never needed a second time.
+    pub(crate) fn has_pending_takeover(&self) -> bool {
+        self.was_takeover_pending && !self.timeline.had_backup()
     }
 
     /// Sets the term in which this member leads, or `None` if it does not lead.
@@ -176,6 +154,12 @@ impl Tracker {
         // a new leader recognizes the uploaded log as its own.
         let shipped = self.head().map_or(self.timeline.safe(), |head| head.last);
         Shipper::needs_after(shipped)
+    }
+
+    /// The index after which entries are about to be uploaded, unless uploads have stalled.
+    pub(crate) fn uploading_after(&self, now: SystemTime) -> Option<Index> {
+        let shipped = self.head().map_or(self.timeline.safe(), |head| head.last);
+        (self.timeline.lag(now) < WARN_AFTER).then_some(shipped)
     }
 
     /// Whether pending writes are likely to become safe shortly. A shutdown waits for them only in that case, so that
@@ -235,11 +219,11 @@ impl Tracker {
     }
 
     /// The backup section of the health report that this member sends to its peers.
-    pub(crate) fn report(&self, seat: Option<u64>, now: SystemTime) -> BackupReport {
+    pub(crate) fn report(&self, now: SystemTime) -> BackupReport {
         BackupReport {
-            url_checksum: Some(Self::url_checksum(&self.url)),
+            url_checksum: Some(url_checksum(&self.url)),
             lag: self.timeline.lag(now),
-            predecessor: self.predecessor,
+            has_pending_takeover: self.has_pending_takeover(),
             retention_seconds: Some(self.agreement.own.retention_seconds),
             key: self.agreement.own.key,
             auto_restore: self.agreement.own.auto_restore,
@@ -247,8 +231,6 @@ impl Tracker {
             verified_digest: self.verified.map(|verified| verified.digest),
             had_backup: self.timeline.had_backup(),
             shared_directory: self.shared_directory,
-            first_seen_end: self.first_seen_end(),
-            seat,
             diverged_lineage: self.diverged.map(|lineage| lineage.0),
             wanted_checksums: self.log_prefix.wanted,
             checksums: self.log_prefix.answer,
@@ -273,15 +255,9 @@ impl Tracker {
 
     /// Adopts what the peers know about the backup, and returns the highest lag that an up-to-date peer reports.
     fn merge_reports(&mut self, verdict: &Verdict, leader: Option<NodeId>, now: SystemTime) -> Duration {
-        let own_url = Self::url_checksum(&self.url);
+        let own_url = url_checksum(&self.url);
         let mut lag = Duration::ZERO;
-        // Only running members count, because Linux reuses the number of a deleted network namespace.
-        self.seats.clear();
         for (node, member) in &verdict.members {
-            if member.has_report {
-                self.seats.insert(*node, member.backup.seat);
-            }
-
             // Progress at another location does not apply to this one.
             let has_other_url = member.backup.url_checksum != Some(own_url);
             // `verdict.node` is this member. Its own earlier report could raise a safe index that it has just lowered.
@@ -289,11 +265,8 @@ impl Tracker {
                 continue;
             }
 
-            // A member that joined after the restore needs the predecessor if it becomes leader before the takeover.
-            // A known value is kept, so that a peer which reports none cannot erase it.
-            self.predecessor = self.predecessor.or(member.backup.predecessor);
-            self.note_first_seen_end(member.backup.first_seen_end);
-
+            // A member that joined after the recovery may become leader before the location is reachable.
+            self.was_takeover_pending |= member.backup.has_pending_takeover;
             // The leader reports a safe index of zero while the backup volume is unmounted. A member that joins then
             // would otherwise mistake the empty mount point for a new location, and write to its own disk.
             if member.backup.had_backup {

@@ -17,7 +17,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Control access",
         &["credentials", "secret", "reset-root-password"],
     ),
-    ("Back up and recover", &["backup", "snapshot", "recover"]),
+    ("Back up and recover", &["backup", "snapshot", "drill", "recover"]),
     #[cfg(feature = "laboratory")]
     ("Learn Raft", &["learn", "lab", "sim"]),
     ("Get help", &["docs", "help", "version", "completion", "man"]),

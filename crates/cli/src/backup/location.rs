@@ -21,7 +21,7 @@ pub(crate) struct Location {
 
 impl Location {
     /// Takes what the arguments omit from the cluster file. `cluster_file` is the value of the flag or its variable.
-    pub(super) fn find(
+    pub(crate) fn find(
         url: Option<&str>,
         key_file: Option<&Path>,
         cluster_file: Option<&Path>,

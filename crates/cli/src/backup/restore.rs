@@ -30,7 +30,8 @@ In a managed cluster (--cluster-file or --members-file), restore only one member
 and omit --initial-cluster. The other members join the restored member
 automatically.
 
-A replacement cluster can reuse the same --backup-url.";
+The copy needs its own --backup-url. To give it the original's location, start
+it and run `quorate recover --keep NAME`, which replaces the original.";
 
 /// The arguments of `quorate backup restore`.
 #[derive(Args)]

@@ -108,7 +108,7 @@ impl AdminFlags {
         let issuer = credentials
             .certificate()
             .and_then(|certificate| certificate.secret_stage());
-        // A copy for a recovery drill has the same secret.
+        // A restored copy has the same secret.
         let has_endpoints = self.secret.names_cluster()
             || Candidate::of_file(&session.file, &file).serves_any(&credentials.endpoints);
         ensure!(

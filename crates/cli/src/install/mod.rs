@@ -122,7 +122,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         say(&format!("This file removes member {name:?} from the cluster."))?;
     }
     if plan.needs_restart {
-        say(&await_start(&host)?)?;
+        say(&await_start(&host, &plan)?)?;
     } else {
         say("The running member reloads the file without a restart.")?;
     }
@@ -136,7 +136,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 /// Waits until the member is ready or has reported what it is waiting for, and describes its state.
-fn await_start(before: &Host) -> anyhow::Result<String> {
+fn await_start(before: &Host, plan: &Plan) -> anyhow::Result<String> {
     let started = Instant::now();
     loop {
         let unit = Unit::read()?;
@@ -155,6 +155,11 @@ fn await_start(before: &Host) -> anyhow::Result<String> {
                 "Started the service. The member is not ready yet: {}",
                 unit.status()
             ));
+        }
+        // A new machine with the same name can replace this member while it restarts.
+        let may_be_replaced = plan.has_new_address() && started.elapsed() >= JOIN_PATIENCE;
+        if may_be_replaced && crate::block_on(async { Ok(quorum::is_served(plan).await) })? {
+            return Ok("Started the service. The member is serving at its new address.".to_owned());
         }
         ensure!(
             started.elapsed() < START_TIMEOUT,

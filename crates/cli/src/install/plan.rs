@@ -110,6 +110,10 @@ impl Plan {
             _copy: copy,
         })
     }
+
+    pub(super) fn has_new_address(&self) -> bool {
+        self.environment.changed.contains(&ADDRESS)
+    }
 }
 
 fn check_current_settings(

@@ -7,6 +7,7 @@ use super::plan::Plan;
 use anyhow::ensure;
 use bytes::Bytes;
 use futures::future::join_all;
+use quorate::health::view::View;
 use quorate::managed::Site;
 use quorate_operations::cluster_file::ListedMember;
 use quorate_server::Url;
@@ -40,6 +41,16 @@ pub(super) async fn check(plan: &Plan, host: &Host) -> anyhow::Result<()> {
     });
     join_all(probes).await;
     check_stop(&plan.name, &voters)
+}
+
+/// True if the process at the member's listed address is in contact with a quorum. It may be on another machine.
+pub(super) async fn is_served(plan: &Plan) -> bool {
+    let Some(listed) = plan.file.member(&plan.name) else {
+        return false;
+    };
+    let report = report_of(&listed, plan).await;
+    let view = report.and_then(|report| serde_json::from_value::<View>(report).ok());
+    view.is_some_and(|view| view.has_quorum)
 }
 
 async fn report_of(member: &ListedMember, plan: &Plan) -> Option<Value> {

@@ -50,7 +50,6 @@ impl Restorer for KeyspaceRestorer {
     }
 
     fn directory(&self, from: &Path) -> anyhow::Result<()> {
-        quorate_server::rebuild(from, &self.member, None, self.floor, &self.access)
-            .map_err(|error| anyhow!(error))
+        quorate_server::rebuild(from, &self.member, self.floor, &self.access).map_err(|error| anyhow!(error))
     }
 }

@@ -135,9 +135,18 @@ enum State {
 /// If the configuration is wrong, the node cannot start, or it had to stop by itself. Its removal from the
 /// cluster is not an error.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
+    let stop = stop_signal()?;
+    run_until(options, stop, || ()).await
+}
+
+/// Like [`run`], but stops when `stop` completes, and calls `notify_ready` whenever a node has become ready.
+pub(crate) async fn run_until(
+    options: Options,
+    stop: impl Future<Output = ()>,
+    notify_ready: impl Fn(),
+) -> anyhow::Result<()> {
     start_logging(&options.log)?;
     process::settle();
-    let stop = stop_signal()?;
     review_options(&options)?;
     let members_file = options.cluster.members_file.clone();
     let files = restart_check::files(&options);
@@ -151,11 +160,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     } = options.check()?;
     let old_cluster = replication.old_cluster(&config)?;
     if let Some(Err(error)) = old_cluster.as_ref().map(|old| old.check(&config)) {
-        // A cluster with data may be serving clients, and must start even if etcd and its credentials are gone.
-        if !may_restore && is_new_member(&config) {
-            return Err(error);
-        }
-        tracing::warn!("{error:#}");
+        tolerate_old_cluster(error, !may_restore && is_new_member(&config))?;
     }
     let restart_problems = restart_check::spawn(files, config.clone())?;
     let name = config.name.clone();
@@ -182,7 +187,10 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         };
         recording::after_start(&settings, &config.data_dir, &started);
         let server = started.map_err(with_flag)?;
-        let on_ready = || cluster_file::record_join(applied.as_ref(), &member);
+        let on_ready = || {
+            cluster_file::record_join(applied.as_ref(), &member);
+            notify_ready();
+        };
         let reason = tokio::select! {
             never = announce(&server, &name, &supervisor, on_ready) => never,
             never = replicator::supervise(&server, old_cluster.as_ref()) => never,
@@ -217,6 +225,15 @@ fn exit_outcome(name: &str, reason: Option<quorate::Stopped>, list_flag: Option<
     } else {
         tracing::warn!("member {name:?}: {reason}");
     }
+    Ok(())
+}
+
+/// A cluster with data may be serving clients, and must start even if etcd and its credentials are gone.
+fn tolerate_old_cluster(error: anyhow::Error, is_new: bool) -> anyhow::Result<()> {
+    if is_new {
+        return Err(error);
+    }
+    tracing::warn!("{error:#}");
     Ok(())
 }
 

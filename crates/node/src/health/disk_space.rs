@@ -28,6 +28,8 @@ pub struct DiskSpace {
     /// The size of the member's segment files and snapshots, in bytes. `None` if the state machine does not use
     /// segment files.
     pub data_bytes: Option<u64>,
+    /// The size of the old data in the `set-aside` subdirectory, in bytes. It is measured only while space is low.
+    pub set_aside_bytes: u64,
 }
 
 /// Tracks the disk space of one member.
@@ -85,10 +87,16 @@ impl SpaceGauge {
         let mut room = snapshots.disk_room()?;
         room.has_log_reserve = needs.has_log_reserve;
         let usage = snapshots.records().map(|records| records.segments().usage());
+        let set_aside_bytes = if self.level == Level::Sufficient {
+            0
+        } else {
+            snapshots.set_aside_bytes()
+        };
         self.space = snapshots.disk_capacity()?.map(|total_bytes| DiskSpace {
             free_bytes: room.free,
             total_bytes,
             data_bytes: usage.map(|usage| usage.disk_bytes + room.snapshot + room.reclaimable),
+            set_aside_bytes,
         });
         let record_bytes = usage.map_or(0, |usage| usage.live_bytes + usage.waiting_bytes as u64);
         let like_previous = room.snapshot + record_bytes.min(SEGMENTS_UNDER_WAY);
@@ -182,9 +190,13 @@ impl fmt::Display for DiskSpace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {} free", Size(self.free_bytes), Size(self.total_bytes))?;
         match self.data_bytes {
-            None => Ok(()),
-            Some(data) if self.is_data_negligible() => write!(f, ", member data uses only {}", Size(data)),
-            Some(data) => write!(f, ", member data uses {}", Size(data)),
+            None => {}
+            Some(data) if self.is_data_negligible() => write!(f, ", member data uses only {}", Size(data))?,
+            Some(data) => write!(f, ", member data uses {}", Size(data))?,
+        }
+        match self.set_aside_bytes {
+            0 => Ok(()),
+            old => write!(f, ", old data in `set-aside` uses {}", Size(old)),
         }
     }
 }
@@ -214,6 +226,7 @@ mod tests {
     fn gauge(total: u64, data: u64) -> SpaceGauge {
         let mut gauge = SpaceGauge::new(64 << 20);
         gauge.space = Some(DiskSpace {
+            set_aside_bytes: 0,
             free_bytes: 0,
             total_bytes: total << 20,
             data_bytes: Some(data << 20),

@@ -106,7 +106,8 @@ causes! {
     /// The disk has no space for the next snapshot or WAL file. The member continues to persist entries until its
     /// preallocated WAL space is exhausted.
     DiskFull = "disk_full",
-        "Delete unrelated files from the member's disk, or enlarge the disk. If the disk has free space, \
+        "Delete unrelated files from the member's disk, or old data that you no longer need from `set-aside` in its \
+         data directory, or enlarge the disk. If the disk has free space, \
          check for inode exhaustion with `df -i`. The member catches up automatically once space is \
          available (see `quorate docs disaster-recovery disk-full-or-quota-exceeded`).";
     /// A disk write failed with an I/O error.
@@ -233,7 +234,8 @@ causes! {
          serves requests in the meantime.";
     /// The disk will soon be full.
     DiskLow = "disk_low",
-        "Delete unrelated files from the member's disk, or enlarge the disk (see \
+        "Delete unrelated files from the member's disk, or old data that you no longer need from `set-aside` in its \
+         data directory, or enlarge the disk (see \
          `quorate docs disaster-recovery disk-full-or-quota-exceeded`).";
     /// The state has outgrown the member's memory.
     MemoryFull = "memory_full",

@@ -15,10 +15,8 @@ use super::disk_space::DiskSpace;
 use super::entry_checksums::{EntryChecksums, WireChecksums};
 use super::finding::{Cause, Effect, Finding};
 use crate::clock::micros;
-use crate::codec::frame::ClusterId;
 use crate::codec::{DecodeError, Incarnation};
 use crate::contract::Program;
-use crate::storage::predecessor::Predecessor;
 
 /// A member's account of itself, and of what it hears.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -65,8 +63,8 @@ pub struct BackupReport {
     pub url_checksum: Option<u32>,
     /// The age of the oldest write that is not in it.
     pub lag: Duration,
-    /// The earlier cluster whose backup this cluster may take over.
-    pub predecessor: Option<Predecessor>,
+    /// True if a recovery has decided to take over the location, but could not reach it.
+    pub has_pending_takeover: bool,
     /// The member's retention.
     pub retention_seconds: Option<u64>,
     /// The fingerprint of the key with which the member encrypts, if it has one.
@@ -81,11 +79,6 @@ pub struct BackupReport {
     pub had_backup: bool,
     /// The data directory ID that every leader lists in its log chunks, even after that member has left.
     pub shared_directory: Option<Incarnation>,
-    /// The previous writer's lineage and last chunk number when this cluster first saw them. Releases before 0.2.3
-    /// report neither this field nor the following ones.
-    pub first_seen_end: Option<(u64, u64)>,
-    /// Identifies the machine, network namespace and data directory path in which the member runs.
-    pub seat: Option<u64>,
     /// A lineage with committed entries that differ from this cluster's.
     pub diverged_lineage: Option<u64>,
     /// The entry before the member's log, if the member asks for the checksums that end there.
@@ -142,19 +135,11 @@ impl Report {
             backup_verified_objects: self.backup.verified_objects,
             backup_verified_digest: self.backup.verified_digest,
             had_backup: self.backup.had_backup,
-            backup_first_seen_end: self
-                .backup
-                .first_seen_end
-                .map_or(Vec::new(), |end| vec![end.0, end.1]),
-            backup_seat: self.backup.seat,
             backup_diverged_lineage: self.backup.diverged_lineage,
             backup_wanted_checksums: self.backup.wanted_checksums.map(WireChecksums::question),
             backup_checksums: self.backup.checksums.map(Into::into),
             backup_shared_directory: self.backup.shared_directory.map(|id| id.0.to_le_bytes().to_vec()),
-            predecessor: self.backup.predecessor.map_or(Vec::new(), |it| {
-                let end = it.end.into_iter().flat_map(<[u64; 2]>::from);
-                std::iter::once(it.cluster.0).chain(end).collect()
-            }),
+            backup_has_pending_takeover: self.backup.has_pending_takeover,
         };
         while wire.encoded_len() >= MAX_BYTES && wire.findings.pop().is_some() {}
         [&[VERSION][..], &wire.encode_to_vec()].concat().into()
@@ -222,15 +207,10 @@ impl Report {
                     .as_deref()
                     .and_then(decode_incarnation),
                 lag: Duration::from_micros(wire.backup_lag),
-                first_seen_end: wire.backup_first_seen_end.first_chunk().map(|&[a, b]| (a, b)),
-                seat: wire.backup_seat,
                 diverged_lineage: wire.backup_diverged_lineage,
                 wanted_checksums: wire.backup_wanted_checksums.as_ref().map(WireChecksums::last),
                 checksums: wire.backup_checksums.map(Into::into),
-                predecessor: wire.predecessor.split_first().map(|(cluster, end)| Predecessor {
-                    cluster: ClusterId(*cluster),
-                    end: end.first_chunk().map(|[lineage, last]| (*lineage, *last)),
-                }),
+                has_pending_takeover: wire.backup_has_pending_takeover,
             },
         })
     }
@@ -281,9 +261,7 @@ struct WireReport {
     backup_url_checksum: Option<u32>,
     #[prost(uint64, tag = "19")]
     backup_lag: u64,
-    /// The id of the cluster, and the two numbers of its end if it has one.
-    #[prost(uint64, repeated, tag = "20")]
-    predecessor: Vec<u64>,
+    // Release 0.2.3 sends the tags 20, 40 and 41.
     #[prost(uint64, optional, tag = "21")]
     backup_retention_seconds: Option<u64>,
     #[prost(fixed32, optional, tag = "22")]
@@ -303,10 +281,6 @@ struct WireReport {
     /// 16 bytes, in little-endian order.
     #[prost(bytes = "vec", optional, tag = "32")]
     backup_shared_directory: Option<Vec<u8>>,
-    #[prost(uint64, repeated, tag = "40")]
-    backup_first_seen_end: Vec<u64>,
-    #[prost(fixed64, optional, tag = "41")]
-    backup_seat: Option<u64>,
     #[prost(uint64, optional, tag = "42")]
     backup_diverged_lineage: Option<u64>,
     #[prost(bool, tag = "43")]
@@ -315,6 +289,8 @@ struct WireReport {
     backup_wanted_checksums: Option<WireChecksums>,
     #[prost(message, optional, tag = "45")]
     backup_checksums: Option<WireChecksums>,
+    #[prost(bool, tag = "46")]
+    backup_has_pending_takeover: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -374,6 +350,8 @@ struct WireDiskSpace {
     total_bytes: u64,
     #[prost(uint64, optional, tag = "3")]
     data_bytes: Option<u64>,
+    #[prost(uint64, tag = "4")]
+    set_aside_bytes: u64,
 }
 
 impl From<DiskSpace> for WireDiskSpace {
@@ -382,6 +360,7 @@ impl From<DiskSpace> for WireDiskSpace {
             free_bytes: space.free_bytes,
             total_bytes: space.total_bytes,
             data_bytes: space.data_bytes,
+            set_aside_bytes: space.set_aside_bytes,
         }
     }
 }
@@ -392,6 +371,7 @@ impl From<WireDiskSpace> for DiskSpace {
             free_bytes: space.free_bytes,
             total_bytes: space.total_bytes,
             data_bytes: space.data_bytes,
+            set_aside_bytes: space.set_aside_bytes,
         }
     }
 }

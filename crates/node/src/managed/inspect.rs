@@ -20,6 +20,7 @@ use crate::storage::ancestry::Ancestry;
 use crate::storage::layout::{self, Contents};
 use crate::storage::outline::{GROUP, Outline};
 use crate::storage::{ProgressFile, StorageError, WAL_DIR, identity};
+use crate::succession::replacement;
 
 /// The reason why a data directory cannot be described.
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +41,12 @@ pub enum InspectError {
 /// See [`InspectError`].
 pub fn stopped(disk: &Arc<dyn Disk>) -> Result<BTreeMap<Slot, Data>, InspectError> {
     let mut data = set_aside(disk)?;
-    data.extend(copy(disk)?.map(|current| (Slot::Current, current)));
+    if let Some(mut current) = copy(disk)? {
+        current.is_replaced = current
+            .cluster()
+            .is_some_and(|cluster| replacement::is_recorded(disk.as_ref(), cluster));
+        data.insert(Slot::Current, current);
+    }
     Ok(data)
 }
 
@@ -95,7 +101,8 @@ pub fn running(disk: &Arc<dyn Disk>, cluster: ClusterId, status: &Status) -> Res
         revision: None,
         required_bytes: required_bytes(disk, &contents(disk)?),
         current_at: None,
-        directories: Vec::new(),
+        upload: None,
+        is_replaced: false,
     })
 }
 
@@ -144,7 +151,8 @@ pub fn copy(disk: &Arc<dyn Disk>) -> Result<Option<Data>, StorageError> {
         revision: None,
         required_bytes: required_bytes(disk, &contents) + outline.tail_bytes,
         current_at: None,
-        directories: Vec::new(),
+        upload: None,
+        is_replaced: false,
     }))
 }
 

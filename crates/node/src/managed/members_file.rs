@@ -96,7 +96,7 @@ enum ValidationError {
     NoMembers,
     #[error(
         "a two-member cluster loses quorum if either member fails; list one member or at least three (the \
-         third can be a witness)"
+         third can be a witness). On two machines, list one member and mark the other as `standby`"
     )]
     TwoMembers,
     #[error("{count} members are listed, but the maximum is {MAX_MEMBERS}")]

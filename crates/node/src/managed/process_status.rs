@@ -212,6 +212,19 @@ impl Answers {
         }
     }
 
+    /// Omits the answers from unlisted addresses, unless they come from a node with the same members file. Any other
+    /// cluster may have this process's address by mistake.
+    pub(super) fn without_foreign_nodes(&self, wanted: &Wanted) -> Self {
+        let checksum = Some(wanted.checksum());
+        let mut answers = self.clone();
+        answers.0.retain(|address, answer| {
+            let has_same_file =
+                matches!(&answer.state, State::Member(peer) if peer.list_checksum == checksum);
+            has_same_file || wanted.at_address(address).is_some()
+        });
+        answers
+    }
+
     /// Returns the answers of all running nodes, including those of other clusters.
     pub(super) fn members(&self) -> impl Iterator<Item = &Membership> {
         self.0

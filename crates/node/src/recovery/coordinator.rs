@@ -1,8 +1,8 @@
 //! Executes a confirmed plan, by deriving the next instructions from each new survey. Performs no I/O.
 //!
 //! ```text
-//! Fencing ──> Building ──> Joining ──> Switching ──> done
-//!    └──(the cluster continues)──^
+//! Fencing ──> TakingOver ──> Building ──> Joining ──> Switching ──> BackingUp ──> done
+//!                 └──(the cluster continues)──^
 //! ```
 //!
 //! # Invariants
@@ -12,6 +12,7 @@
 //! - Every participant records the builder before the build starts. A later attempt therefore knows where a new cluster
 //!   may exist.
 //! - A member gives up its ID only after the cluster that it joins is durable.
+//! - A recovery that has taken over the backup location is done only once the running cluster can be restored from it.
 //! - The builder never rejoins, because it would give up the only copy of the new cluster.
 
 use std::collections::BTreeSet;
@@ -19,8 +20,8 @@ use std::collections::BTreeSet;
 use quorate_raft::Configuration;
 
 use super::{
-    Action, Activity, Build, BuildInput, Instruction, Intent, MemberReport, Plan, PlanError, Rebuild, Site,
-    SourceId, Survey,
+    Action, Activity, Build, BuildInput, FirstBackup, Instruction, Intent, MemberReport, Plan, PlanError,
+    Rebuild, Site, SourceId, Successor, Survey, TakeoverFailure, TakeoverOrder,
 };
 use crate::codec::frame::ClusterId;
 use crate::storage::ancestry::Attempt;
@@ -33,6 +34,12 @@ pub struct Coordinator {
     plan: Plan,
     request: Vec<String>,
     stage: Stage,
+    /// The takeover that the caller performs, and its result once that is known.
+    takeover: Option<(TakeoverOrder, Option<Result<(), TakeoverFailure>>)>,
+    /// See [`Build::pending_takeover`].
+    pending_takeover: Option<u32>,
+    /// `None` unless the continuing cluster is expected to write to the members' backup location.
+    first_backup: Option<FirstBackup>,
 }
 
 /// How far a recovery has progressed.
@@ -41,12 +48,16 @@ pub struct Coordinator {
 pub enum Stage {
     /// The participants are stopping their nodes.
     Fencing,
+    /// The caller is taking over the backup location. See [`Coordinator::takeover`].
+    TakingOver,
     /// The builder is creating the new cluster.
     Building,
     /// The members are joining this cluster.
     Joining(ClusterId),
     /// The votes of this cluster are moving to this site.
     Switching(ClusterId, Site),
+    /// This cluster is uploading its first full backup. See [`Coordinator::on_first_backup`].
+    BackingUp(ClusterId),
     /// All running members belong to this cluster. Stopped members complete their part when they are started.
     Done(ClusterId),
 }
@@ -76,6 +87,14 @@ pub enum Aborted {
     /// The builder has failed with this message. Its data is unchanged.
     #[error("member {0:?} failed to build the new cluster: {1}")]
     BuildFailed(String, String),
+    /// This cluster has objected to the takeover of its backup location.
+    #[error(
+        "cluster {0} is still writing to the members' backup location, so a new cluster would cause split brain"
+    )]
+    Objection(ClusterId),
+    /// The backup location could be read for the plan, but cannot be taken over for this reason.
+    #[error("cannot take over the backup location: {0}")]
+    TakeoverFailed(String),
 }
 
 impl Coordinator {
@@ -95,6 +114,9 @@ impl Coordinator {
             request: request_of(&plan, survey),
             plan,
             stage: Stage::Fencing,
+            takeover: None,
+            pending_takeover: None,
+            first_backup: None,
         }
     }
 
@@ -122,6 +144,36 @@ impl Coordinator {
         &self.plan
     }
 
+    /// Returns the takeover that the caller must perform in [`Stage::TakingOver`], until it calls
+    /// [`Self::on_takeover`].
+    #[must_use]
+    pub fn takeover(&self) -> Option<&TakeoverOrder> {
+        let (order, result) = self.takeover.as_ref()?;
+        result.is_none().then_some(order)
+    }
+
+    /// Accepts the result of [`Self::takeover`].
+    pub fn on_takeover(&mut self, result: Result<(), TakeoverFailure>) {
+        let (_, slot) = self.takeover.as_mut().expect("a takeover was ordered");
+        *slot = Some(result);
+    }
+
+    /// Accepts what the caller has read from the backup location in [`Stage::BackingUp`].
+    pub fn on_first_backup(&mut self, progress: FirstBackup) {
+        assert!(
+            matches!(self.stage, Stage::BackingUp(_)),
+            "the backup was read in {:?}",
+            self.stage
+        );
+        self.first_backup = Some(progress);
+    }
+
+    /// Returns the state of the continuing cluster's backup, if that cluster has got the members' backup location.
+    #[must_use]
+    pub fn first_backup(&self) -> Option<FirstBackup> {
+        self.first_backup
+    }
+
     /// Advances the recovery, given a survey that was taken after the previous step.
     ///
     /// # Errors
@@ -137,9 +189,11 @@ impl Coordinator {
             let stage = self.stage;
             let step = match stage {
                 Stage::Fencing => self.fence(survey)?,
+                Stage::TakingOver => self.take_over(survey)?,
                 Stage::Building => self.build(survey)?,
                 Stage::Joining(cluster) => self.join(survey, cluster),
                 Stage::Switching(cluster, site) => self.switch(survey, cluster, site),
+                Stage::BackingUp(cluster) => self.finish(survey, cluster),
                 Stage::Done(_) => Step::default(),
             };
             if self.stage == stage {
@@ -152,7 +206,8 @@ impl Coordinator {
     /// the old one could then cause split brain.
     #[must_use]
     pub fn cancel(self) -> Vec<(String, Instruction)> {
-        if self.stage != Stage::Fencing {
+        // If a takeover has taken effect unnoticed, the resumed members find it in the backup and stop.
+        if !matches!(self.stage, Stage::Fencing | Stage::TakingOver) {
             return Vec::new();
         }
         self.plan
@@ -193,13 +248,64 @@ impl Coordinator {
         // The revised plan may have another builder, or a member that has just come back.
         let step = self.missing_fences(survey);
         if step.waiting_for.is_empty() {
-            self.stage = match self.plan.action {
-                Action::Rebuild(_) => Stage::Building,
-                Action::Continue(cluster) => Stage::Joining(cluster),
-                Action::Switchover(cluster, site) => Stage::Switching(cluster, site),
-            };
+            self.stage = Stage::TakingOver;
+            self.takeover = self.plan.takeover(survey).map(|terms| {
+                let order = TakeoverOrder {
+                    successor: terms
+                        .continuing
+                        .map_or(Successor::Recovery(self.attempt.nonce), Successor::Cluster),
+                    revision: self.plan.rebuild().map_or(0, |rebuild| rebuild.highest_revision),
+                    terms,
+                };
+                (order, None)
+            });
         }
         Ok(step)
+    }
+
+    fn take_over(&mut self, survey: &Survey) -> Result<Step, Aborted> {
+        if let Some(((order, result), own)) = self.takeover.as_ref().zip(survey.own_backup) {
+            // Without data on a member, nothing shows that the location is the members' own.
+            let pending = (!order.terms.held.is_empty()).then_some(own.url_checksum);
+            match result {
+                None => return Ok(Step::default()),
+                Some(Ok(())) => self.first_backup = Some(FirstBackup::Uploading(0)),
+                Some(Err(TakeoverFailure::Objection(owner))) => return Err(Aborted::Objection(*owner)),
+                // The confirmed plan has promised that the owner can object.
+                Some(Err(TakeoverFailure::Unavailable(reason))) if own.is_examined => {
+                    return Err(Aborted::TakeoverFailed(reason.clone()));
+                }
+                Some(Err(TakeoverFailure::Unavailable(_))) => self.pending_takeover = pending,
+                // The old cluster may still start the first lineage.
+                Some(Err(TakeoverFailure::Empty)) => {
+                    self.pending_takeover = pending;
+                    self.first_backup = Some(FirstBackup::Uploading(0));
+                }
+                Some(Err(TakeoverFailure::OtherOwner)) => {}
+            }
+        }
+        self.stage = match self.plan.action {
+            Action::Rebuild(_) => Stage::Building,
+            Action::Continue(cluster) => Stage::Joining(cluster),
+            Action::Switchover(cluster, site) => Stage::Switching(cluster, site),
+        };
+        Ok(Step::default())
+    }
+
+    /// Ends the recovery, unless the backup is still to come. A stopped cluster uploads it when it is started.
+    fn finish(&mut self, survey: &Survey, cluster: ClusterId) -> Step {
+        let is_uploading = matches!(self.first_backup(), Some(FirstBackup::Uploading(_)));
+        let is_running =
+            |report: &MemberReport| report.activity != Activity::Stopped && report.cluster() == Some(cluster);
+        let is_stopped =
+            |report: &MemberReport| report.activity == Activity::Stopped && report.cluster() == Some(cluster);
+        let needs_start = survey.reports.values().any(is_stopped) && !survey.reports.values().any(is_running);
+        self.stage = if is_uploading && !needs_start {
+            Stage::BackingUp(cluster)
+        } else {
+            Stage::Done(cluster)
+        };
+        Step::default()
     }
 
     fn missing_fences(&self, survey: &Survey) -> Step {
@@ -270,7 +376,7 @@ impl Coordinator {
             input: input_of(rebuild),
             ancestry: rebuild.ancestry.clone(),
             highest_revision: rebuild.highest_revision,
-            predecessor: rebuild.predecessor,
+            pending_takeover: self.pending_takeover,
         };
         step.send.push((name, Instruction::Build(Box::new(build))));
         Ok(step)
@@ -317,7 +423,7 @@ impl Coordinator {
                 Some(rebuild) if are_all_running && rebuild.site != survey.site_of(&rebuild.builder) => {
                     Stage::Switching(cluster, rebuild.site)
                 }
-                Some(_) | None => Stage::Done(cluster),
+                Some(_) | None => Stage::BackingUp(cluster),
             };
         }
         step
@@ -341,7 +447,7 @@ impl Coordinator {
             }
         }
         if step.waiting_for.is_empty() {
-            self.stage = Stage::Done(cluster);
+            self.stage = Stage::BackingUp(cluster);
         }
         step
     }

@@ -58,6 +58,15 @@ fn cause_and_detail(survey: &Survey) -> Option<(Cause, String)> {
                 ),
             )
         }
+        Err(PlanError::RunningElsewhere(addresses)) if !is_replaced(survey) => (
+            Cause::ListDiffers,
+            format!(
+                "is running at {}, which the member list on this machine lacks; give those members the same list",
+                Vec::from_iter(addresses).join(", ")
+            ),
+        ),
+        Err(PlanError::RunningElsewhere(_)) => replaced(survey),
+        Ok(plan) if plan.rebuild().is_some() && is_replaced(survey) => replaced(survey),
         Err(PlanError::QuorumIntact) => (
             Cause::NoLeader,
             "has no leader, but needs no recovery: a quorum of members has intact data".to_owned(),
@@ -88,6 +97,23 @@ fn cause_and_detail(survey: &Survey) -> Option<(Cause, String)> {
             }
         },
     })
+}
+
+fn is_replaced(survey: &Survey) -> bool {
+    survey.reports.values().any(has_replaced_data)
+}
+
+fn has_replaced_data(report: &MemberReport) -> bool {
+    report.current().is_some_and(|data| data.is_replaced)
+}
+
+/// The successor may be running on members that the survey has not reached, so this is not reported as quorum loss.
+fn replaced(survey: &Survey) -> (Cause, String) {
+    let stopped = names(survey, has_replaced_data);
+    let detail = format!(
+        "was replaced by a recovery, which has stopped {stopped}. No reachable member runs its successor"
+    );
+    (Cause::NeedsRecovery, detail)
 }
 
 /// Says why a participant of `plan` is not part of the cluster that continues.

@@ -50,8 +50,9 @@ pub struct Build {
     pub ancestry: Ancestry,
     /// The highest revision in any source.
     pub highest_revision: u64,
-    /// The cluster whose continuous backup it takes over.
-    pub predecessor: Option<ClusterId>,
+    /// The URL checksum of the backup location, if the recovery has not reached it. The new cluster takes it over
+    /// later.
+    pub pending_takeover: Option<u32>,
 }
 
 /// Where a builder finds the data of the new cluster.

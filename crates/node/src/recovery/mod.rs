@@ -15,6 +15,7 @@
 //! - A plan uses an older source than one in its survey only if the operator has asked for that.
 //! - The choice is final only after every reachable member is fenced, so none can acknowledge a later write.
 //! - No data is deleted. A member's previous data is moved to its `set-aside` directory.
+//! - The backup location is taken over before a new cluster exists, so a running owner can still prevent it.
 //! - The coordinator stores nothing. After an interruption, a new survey shows what remains to be done.
 //!
 //! The caller provides the network and the clock, so the simulator runs this code unmodified. See
@@ -27,19 +28,19 @@ mod fence;
 mod instruction;
 mod liveness;
 mod participant;
-mod partition;
 mod plan;
 mod planner;
 mod readmission;
 mod resumption;
 mod rollback;
 mod survey;
+mod takeover;
 #[cfg(test)]
 mod tests;
 pub mod wire;
 
 pub use crate::managed::{Site, inspect};
-pub use crate::source::{Condition, Data, LogSummary, Slot, Source, SourceId};
+pub use crate::source::{Condition, Data, LogSummary, Slot, Source, SourceId, Upload};
 pub use coordinator::{Aborted, Coordinator, Stage, Step};
 pub use diagnosis::diagnose;
 pub use fence::{Fence, Rejoin};
@@ -51,3 +52,4 @@ pub use planner::start_over;
 pub use readmission::{Applicant, NotAdmitted, Readmission};
 pub use resumption::{Interrupted, plan};
 pub use survey::{Activity, MemberReport, Peer, Survey, Unreachable};
+pub use takeover::{FirstBackup, OwnBackup, Successor, TakeoverFailure, TakeoverOrder, TakeoverTerms};

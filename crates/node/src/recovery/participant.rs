@@ -16,8 +16,8 @@ use std::sync::Arc;
 use super::{Build, BuildInput, Condition, Fence, Instruction, MemberReport, Rejoin, Slot};
 use crate::managed::Directory;
 use crate::storage::ancestry::{Ancestry, Attempt};
+use crate::storage::archived::Archived;
 use crate::storage::metadata::Reading;
-use crate::storage::predecessor::Predecessor;
 use crate::storage::{StorageError, identity, whole_file};
 use crate::succession::Invitation;
 
@@ -224,8 +224,13 @@ impl Participant {
             ..build.ancestry.clone()
         };
         ancestry.write(new_data.as_ref())?;
-        if let Some(cluster) = build.predecessor {
-            Predecessor { cluster, end: None }.write(new_data.as_ref())?;
+        if let Some(url_checksum) = build.pending_takeover {
+            let archived = Archived {
+                url_checksum,
+                has_pending_takeover: true,
+                ..Archived::default()
+            };
+            archived.write(new_data.as_ref())?;
         }
         self.directory.install(&path)?;
         self.release()?;

@@ -66,9 +66,6 @@ pub struct Rebuild {
     pub ancestry: Ancestry,
     /// The highest revision in any source. The new cluster starts far above it, so that no revision is reused.
     pub highest_revision: u64,
-    /// The cluster whose continuous backup the new one may take over, once that cluster is known to have stopped.
-    /// `None` keeps what a restore from the backup has recorded.
-    pub predecessor: Option<ClusterId>,
     /// The site that is active afterward.
     pub site: Site,
     /// True if the other site was active before.
@@ -112,11 +109,13 @@ pub enum PlanError {
     /// The operator must repeat that request, or cancel it with [`start_over`](super::start_over).
     #[error("this would cancel an interrupted recovery ({})", .0.request.join(" "))]
     Interrupted(super::Interrupted),
-    /// Some of these members are running behind a network partition.
+    /// Members of the cluster are running at these addresses, which the member list lacks.
     #[error(
-        "unreachable members are still writing to the continuous backup, so a new cluster would cause split brain"
+        "members of the cluster are running at {}, which the member list lacks, so a new cluster could cause split \
+         brain",
+        Vec::from_iter(.0.iter().map(String::as_str)).join(", ")
     )]
-    BackupAdvancing(BTreeSet<String>),
+    RunningElsewhere(BTreeSet<String>),
     /// This member's report is incomplete. Survey the cluster again shortly.
     #[error("member {0:?} is starting, stopping or reading its data; try again shortly")]
     Busy(String),

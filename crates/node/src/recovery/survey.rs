@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::MemberKind;
 
-use super::{Fence, Liveness};
+use super::{Fence, Liveness, OwnBackup};
 use crate::codec::frame::ClusterId;
 use crate::managed::{HeldData, Site};
 use crate::source::{Condition, Data, Slot, Source, SourceId, latest_copies};
@@ -22,6 +22,12 @@ pub struct Survey {
     pub reports: BTreeMap<String, MemberReport>,
     /// The sources that no member holds, such as the continuous backup.
     pub external: Vec<Source>,
+    /// The backup location in the local member's settings, if it has one.
+    pub own_backup: Option<OwnBackup>,
+    /// True if the numbered lineages in `external` are from another location than that.
+    pub reads_other_backup: bool,
+    /// Those of [`Self::unlisted_addresses`] at which a node of the expected cluster is running.
+    pub running_elsewhere: BTreeSet<String>,
     /// True if the continuous backup had been read before any of the reports was requested.
     pub was_backup_read_first: bool,
     /// The members and sources that could not be examined.
@@ -129,6 +135,48 @@ impl Survey {
                 .filter_map(|report| report.fence.as_ref())
                 .any(|fence| fence.expects_build_of(attempt))
         })
+    }
+
+    /// True if the member is unreachable, and the operator has not abandoned it.
+    pub(super) fn is_missing(&self, name: &str) -> bool {
+        !self.reports.contains_key(name) && !self.abandoned.contains(name)
+    }
+
+    /// Returns the addresses outside `peers` at which the members' data or their backup has a voter, each with its
+    /// clusters. The operator may have just edited the member list, so that list alone does not show where the cluster
+    /// runs. The caller asks these addresses, and passes the reports to [`Self::on_unlisted_report`].
+    #[must_use]
+    pub fn unlisted_addresses(&self) -> BTreeMap<String, BTreeSet<ClusterId>> {
+        let mut addresses = BTreeMap::<String, BTreeSet<ClusterId>>::new();
+        let on_members = self.reports.values().filter_map(MemberReport::current);
+        for data in on_members.chain(self.own_lineages().map(|source| &source.data)) {
+            let cluster = data
+                .upload
+                .as_ref()
+                .map(|upload| upload.cluster)
+                .or(data.cluster());
+            // A leader that the survey has reached is already changing the membership.
+            if let Some(cluster) = cluster.filter(|cluster| !data.is_replaced && !self.is_serving(*cluster)) {
+                for address in data.voter_addresses() {
+                    addresses.entry(address).or_default().insert(cluster);
+                }
+            }
+        }
+        addresses.retain(|address, _| self.peers.values().all(|peer| peer.address != *address));
+        addresses
+    }
+
+    /// Records the report from one of the [`Self::unlisted_addresses`].
+    pub fn on_unlisted_report(&mut self, address: &str, report: &MemberReport) {
+        let runs_node = matches!(report.activity, Activity::Serving | Activity::Leaderless);
+        let expected = self.unlisted_addresses().remove(address).unwrap_or_default();
+        if runs_node
+            && report
+                .cluster()
+                .is_some_and(|cluster| expected.contains(&cluster))
+        {
+            self.running_elsewhere.insert(address.to_owned());
+        }
     }
 
     /// True if any member of `cluster` is in contact with a leader.

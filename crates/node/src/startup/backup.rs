@@ -1,7 +1,6 @@
 //! Compares a data directory with the continuous backup.
 //!
-//! The backup has only committed entries, and only a cluster or its *successor*, which was restored or recovered from
-//! it, can add a lineage to it.
+//! The backup has only committed entries, and records the takeover by which a recovery replaces a cluster.
 //!
 //! # Invariants
 //!
@@ -17,22 +16,45 @@ use quorate_wal::Disk;
 use super::Hold;
 use crate::codec::Incarnation;
 use crate::codec::frame::ClusterId;
-use crate::source::Source;
 use crate::storage::ancestry::Ancestry;
 use crate::storage::outline::{GROUP, Outline};
 use crate::storage::{KnownPeers, identity};
+use crate::succession::replacement;
 
-/// A function that returns the latest state of each lineage in the continuous backup. It may block for a bounded time.
-pub type BackupReader = Box<dyn Fn(BackupCheck) -> Result<Vec<Source>, BackupFailure> + Send + Sync>;
+/// A function that answers a check from the continuous backup. It may block for a bounded time.
+pub type BackupReader = Box<dyn Fn(&BackupCheck) -> Result<BackupAnswer, BackupFailure> + Send + Sync>;
 
 /// The occasion on which the continuous backup is read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupCheck {
-    /// A node of this cluster, whose log ends at this index, is about to start. This is routine, so the wait must be
-    /// short. The reader may return nothing if the newest lineage belongs to that cluster and has no later entry.
-    Start(ClusterId, Index),
+    /// A node of this cluster is about to start. This is routine, so the wait must be short.
+    Start(Claimant),
     /// An empty cluster is about to be bootstrapped.
     Bootstrap,
+}
+
+/// Identifies a cluster among those that a backup mentions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Claimant {
+    /// The cluster ID.
+    pub cluster: ClusterId,
+    /// The random IDs of its data directories, or `None` if no other cluster can have the same cluster ID.
+    pub directories: Option<Vec<Incarnation>>,
+    /// The nonce of the recovery that created it.
+    pub recovery: Option<u64>,
+}
+
+/// The result of a [`BackupCheck`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupAnswer {
+    /// The location has nothing that concerns the check.
+    Nothing,
+    /// Before a bootstrap: the location contains a backup.
+    Exists,
+    /// The cluster has uploaded its entries up to this index.
+    Committed(Index),
+    /// A recovery has replaced the cluster.
+    Replaced,
 }
 
 /// The reason why the continuous backup was not read. The reader has logged it.
@@ -68,8 +90,8 @@ pub(crate) enum IdOrigin {
 pub struct BackupEvidence {
     /// True if the directory is empty, and the location contains a backup.
     pub(super) contradicts_bootstrap: bool,
-    /// The cluster that has replaced that of the directory.
-    pub(super) successor: Option<ClusterId>,
+    /// True if a recovery has replaced the directory's cluster.
+    pub(super) is_replaced: bool,
     pub(super) hold: Option<Hold>,
 }
 
@@ -82,50 +104,42 @@ impl BackupQuestion {
         Self(Subject::Data(Arc::clone(disk), cluster, origin))
     }
 
-    /// Reads the local log and the backup. Blocks.
+    /// Reads the local log and the backup, and [records](replacement::record) a replacement. Blocks. An unreadable
+    /// backup is no evidence, because it must not cause an outage.
     #[must_use]
     pub fn ask(&self, read_backup: &BackupReader) -> BackupEvidence {
-        // An unreadable backup must not cause an outage.
-        self.try_ask(read_backup).unwrap_or_default()
-    }
-
-    /// Like [`Self::ask`], for a caller that must tell an unreadable backup from one without evidence.
-    pub(crate) fn try_ask(&self, read_backup: &BackupReader) -> Result<BackupEvidence, BackupFailure> {
         let mut evidence = BackupEvidence::default();
         let Subject::Data(disk, cluster, origin) = &self.0 else {
-            evidence.contradicts_bootstrap = match read_backup(BackupCheck::Bootstrap) {
-                Ok(lineages) => !lineages.is_empty(),
-                Err(BackupFailure::Key(_) | BackupFailure::OutdatedKey) => true,
-                Err(failure @ BackupFailure::Unavailable) => return Err(failure),
-            };
-            return Ok(evidence);
+            let answer = read_backup(&BackupCheck::Bootstrap);
+            evidence.contradicts_bootstrap = !matches!(
+                answer,
+                Ok(BackupAnswer::Nothing) | Err(BackupFailure::Unavailable)
+            );
+            return evidence;
         };
 
-        // An unreadable log does not count as behind, because opening it reports the actual problem.
-        let last = Outline::last_index(disk, GROUP).unwrap_or(Index(u64::MAX));
-        match read_backup(BackupCheck::Start(*cluster, last)) {
-            Ok(mut lineages) => {
-                let successor = successor_among(&lineages, *cluster, disk.as_ref());
-                evidence.successor = successor.and_then(|lineage| lineage.data.cluster());
-                if *origin == IdOrigin::Settings {
-                    let known = known_directories(disk);
-                    lineages.retain(|lineage| lineage.data.directories.iter().any(|id| known.contains(id)));
-                }
-                evidence.hold = backed_up_index(&lineages, *cluster)
-                    .filter(|backed_up| *backed_up > last)
-                    .map(|backed_up| Hold::Behind { last, backed_up });
+        let ancestry = Ancestry::read(disk.as_ref()).unwrap_or_default();
+        let claimant = Claimant {
+            cluster: *cluster,
+            directories: (*origin == IdOrigin::Settings).then(|| known_directories(disk)),
+            recovery: ancestry.recovery.map(|attempt| attempt.nonce),
+        };
+        match read_backup(&BackupCheck::Start(claimant)) {
+            Ok(BackupAnswer::Replaced) => {
+                evidence.is_replaced = true;
+                // After a failure, the next start reads the backup again.
+                let _ = replacement::record(disk.as_ref(), *cluster);
+            }
+            Ok(BackupAnswer::Committed(backed_up)) => {
+                // An unreadable log does not count as behind, because opening it reports the actual problem.
+                let last = Outline::last_index(disk, GROUP).filter(|last| *last < backed_up);
+                evidence.hold = last.map(|last| Hold::Behind { last, backed_up });
             }
             Err(BackupFailure::OutdatedKey) => evidence.hold = Some(Hold::OutdatedKey),
-            Err(failure @ (BackupFailure::Unavailable | BackupFailure::Key(_))) => return Err(failure),
+            Ok(BackupAnswer::Nothing | BackupAnswer::Exists)
+            | Err(BackupFailure::Unavailable | BackupFailure::Key(_)) => {}
         }
-        Ok(evidence)
-    }
-}
-
-impl BackupEvidence {
-    /// True if another cluster has taken over the backup.
-    pub(crate) fn has_successor(&self) -> bool {
-        self.successor.is_some()
+        evidence
     }
 }
 
@@ -143,26 +157,4 @@ fn known_directories(disk: &Arc<dyn Disk>) -> Vec<Incarnation> {
         );
     }
     known
-}
-
-/// Returns an index up to which `cluster` is known to have committed entries.
-fn backed_up_index(lineages: &[Source], cluster: ClusterId) -> Option<Index> {
-    // If a copy of the cluster has written one lineage, the members may be continuing another.
-    let logs = lineages.iter().filter_map(|lineage| lineage.data.log.as_ref());
-    logs.filter(|log| log.cluster == cluster)
-        .map(|log| log.committed)
-        .min()
-}
-
-/// Returns the newest lineage if its cluster has replaced `cluster`, whose data directory is at the root of `disk`.
-fn successor_among<'a>(lineages: &'a [Source], cluster: ClusterId, disk: &dyn Disk) -> Option<&'a Source> {
-    let newest = lineages.iter().max_by_key(|lineage| &lineage.id)?;
-    let writer = newest.data.cluster().filter(|writer| *writer != cluster)?;
-    let follows_own_lineage = lineages
-        .iter()
-        .any(|lineage| lineage.data.cluster() == Some(cluster));
-    let is_related = follows_own_lineage || newest.data.ancestry.ancestors.contains_key(&cluster);
-    // An ancestor that has come back also starts a new lineage, but does not supersede this cluster.
-    let own = Ancestry::read(disk).unwrap_or_default();
-    (is_related && !own.ancestors.contains_key(&writer)).then_some(newest)
 }

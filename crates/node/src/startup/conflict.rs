@@ -30,12 +30,11 @@ pub enum Conflict {
     /// The data is newly restored or imported, and a peer objects.
     #[error(transparent)]
     Restore(RestoreConflict),
-    /// This cluster has taken over the continuous backup.
+    /// A recovery has replaced this cluster, to which the data belongs.
     #[error(
-        "cluster {0} has replaced this member's cluster in the continuous backup, so the local data lacks the writes \
-         since then"
+        "another cluster has replaced this member's cluster {0}, so the local data lacks the writes since then"
     )]
-    Succeeded(ClusterId),
+    Replaced(ClusterId),
     /// A volume with the data of this cluster was mounted while the member was serving another cluster.
     #[error(
         "a volume with data of cluster {0} was mounted while this member was serving another cluster, and switching to \
@@ -81,10 +80,9 @@ impl Conflict {
                 format!("{self}. Start the other members, and add this member to their cluster")
             }
             Self::Restore(conflict) => conflict.to_string(),
-            Self::Succeeded(_) => format!(
-                "{self}. Check that the right volume is mounted. To compare the two and continue with one, \
-                 {RUN_RECOVERY}. If that cluster was only a test or has been discarded, restart the members with a \
-                 new backup location instead"
+            Self::Replaced(_) => format!(
+                "{self}. It may also have writes that the new cluster lacks, so do not delete it. Check that the right \
+                 volume is mounted. To compare the two and continue with one, {RUN_RECOVERY}"
             ),
             Self::Mounted(cluster) => format!(
                 "{self}. Those writes are in the newest directory in `set-aside`, or else still in the directory that \

@@ -11,10 +11,10 @@
 //! | Is empty | A peer runs a restored cluster. | [`Conflict::PeerRestored`] |
 //! | Is empty | A backup exists, and no peer of its cluster has data. | [`Conflict::BackupExists`] |
 //! | Is empty | None | Bootstrap or join, as configured. |
+//! | Has data | A recovery has replaced its cluster. | [`Conflict::Replaced`] |
 //! | Has data | A peer of its cluster has a leader. | Start. |
 //! | Has data | It was mounted over the data of a running node. | [`Conflict::Mounted`] |
 //! | Has data | It is newly restored, and a peer has another cluster. | [`Conflict::Restore`] |
-//! | Has data | Another cluster has taken over the backup. | [`Conflict::Succeeded`] |
 //! | Has data | The backup has later entries, or a later key. | Start with a [`Hold`]. |
 //! | Has data | None | Start. |
 //!
@@ -22,10 +22,10 @@
 //!
 //! # Invariants
 //!
-//! - Nothing here changes the directory.
+//! - Nothing here changes the directory, except to record that its cluster was replaced.
 //! - An unreachable peer or backup never blocks a directory that has data, except for an import.
-//! - Data whose cluster has a leader is never refused. Clients see that data already, so refusing would protect
-//!   nothing.
+//! - Data whose cluster has a leader is refused only if that cluster was replaced. Clients see the data already, so any
+//!   other refusal would protect nothing.
 
 mod backup;
 pub mod cluster_id;
@@ -41,8 +41,10 @@ use std::sync::Arc;
 use quorate_raft::{Configuration, NodeId};
 use quorate_wal::Disk;
 
-pub(crate) use self::backup::IdOrigin;
-pub use self::backup::{BackupCheck, BackupEvidence, BackupFailure, BackupQuestion, BackupReader};
+use self::backup::IdOrigin;
+pub use self::backup::{
+    BackupAnswer, BackupCheck, BackupEvidence, BackupFailure, BackupQuestion, BackupReader, Claimant,
+};
 pub use self::conflict::{Conflict, Hold};
 use self::empty::Empty;
 pub use self::empty::{Introduced, Recognition};

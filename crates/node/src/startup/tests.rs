@@ -5,7 +5,6 @@ use quorate_wal::MemDisk;
 
 use super::*;
 use crate::codec::{Incarnation, MemberContext};
-use crate::source::{Data, LogSummary, Source, SourceId};
 use crate::storage::ancestry::{self, Ancestry};
 use crate::storage::outline::GROUP;
 use crate::storage::{Identity, Options, Storage, whole_file};
@@ -110,23 +109,7 @@ fn used(ids: Ids) -> Startup {
     Startup::inspect(ids, Some(&used_disk())).unwrap().unwrap()
 }
 
-fn lineage(cluster: ClusterId, committed: u64, ancestry: Ancestry) -> Vec<Source> {
-    let log = LogSummary {
-        cluster,
-        committed: Index(committed),
-        ..LogSummary::default()
-    };
-    let data = Data {
-        log: Some(log),
-        ancestry,
-        directories: vec![Incarnation(1)],
-        ..Data::default()
-    };
-    let id = SourceId::Backup(Some(1));
-    vec![Source { id, data }]
-}
-
-fn read_backup(startup: &mut Startup, result: Result<Vec<Source>, BackupFailure>) {
+fn read_backup(startup: &mut Startup, result: Result<BackupAnswer, BackupFailure>) {
     let reader: BackupReader = Box::new(move |_| result.clone());
     let question = startup.begin_backup_check().unwrap();
     startup.on_backup(question.ask(&reader));
@@ -196,7 +179,7 @@ fn member_with_derived_ids_joins_only_if_it_was_added_and_never_seen() {
 
 #[test]
 fn existing_backup_prevents_a_bootstrap_unless_a_peer_has_data() {
-    let backup = || Ok(lineage(CLUSTER, 9, Ancestry::default()));
+    let backup = || Ok(BackupAnswer::Exists);
     for ids in unmanaged_ids() {
         for result in [backup(), Err(BackupFailure::Key(String::new()))] {
             let mut startup = empty(ids.clone());
@@ -213,7 +196,7 @@ fn existing_backup_prevents_a_bootstrap_unless_a_peer_has_data() {
         read_backup(&mut late, backup());
         plan_of(decide(&mut late, &[answer_with_leader()], true));
 
-        for result in [Ok(Vec::new()), Err(BackupFailure::Unavailable)] {
+        for result in [Ok(BackupAnswer::Nothing), Err(BackupFailure::Unavailable)] {
             let mut startup = empty(ids.clone());
             read_backup(&mut startup, result);
             plan_of(decide(&mut startup, &[], true));
@@ -251,13 +234,29 @@ fn empty_member_asks_its_peers_again_after_it_has_waited_for_the_backup() {
 }
 
 #[test]
-fn backup_of_another_cluster_with_the_same_id_does_not_hold_a_member() {
-    let mut backup = lineage(CLUSTER, 5, Ancestry::default());
-    backup[0].data.directories = vec![Incarnation(2)];
-    for ids in unmanaged_ids() {
+fn member_whose_cluster_id_may_not_be_unique_names_its_directories() {
+    for ids in all_ids() {
+        let directories = (!matches!(ids, Ids::Stored)).then(|| vec![Incarnation(1)]);
+        let expected = BackupCheck::Start(Claimant {
+            cluster: CLUSTER,
+            directories,
+            recovery: None,
+        });
+        let reader: BackupReader = Box::new(move |check| {
+            assert_eq!(*check, expected);
+            Ok(BackupAnswer::Replaced)
+        });
+        assert!(used(ids).begin_backup_check().unwrap().ask(&reader).is_replaced);
+    }
+}
+
+#[test]
+fn replaced_data_does_not_start_even_if_its_cluster_has_a_leader() {
+    for ids in all_ids() {
         let mut startup = used(ids);
-        read_backup(&mut startup, Ok(backup.clone()));
-        assert_eq!(plan_of(decide(&mut startup, &[], true)).hold, None);
+        read_backup(&mut startup, Ok(BackupAnswer::Replaced));
+        let outcome = decide(&mut startup, &[answer_with_leader()], true);
+        assert_eq!(outcome, Err(Conflict::Replaced(CLUSTER)));
     }
 }
 
@@ -267,15 +266,10 @@ fn backup_has_the_same_effect_on_data_for_all_entry_points() {
         last: Index::ZERO,
         backed_up: Index(5),
     };
-    let of_successor = Ancestry::default().of_successor(CLUSTER, EntryId::ZERO);
     for (backup, expected) in [
-        (Ok(lineage(CLUSTER, 0, Ancestry::default())), Ok(None)),
-        (Ok(lineage(CLUSTER, 5, Ancestry::default())), Ok(Some(behind))),
-        (Ok(lineage(OTHER_CLUSTER, 5, Ancestry::default())), Ok(None)),
-        (
-            Ok(lineage(OTHER_CLUSTER, 5, of_successor)),
-            Err(Conflict::Succeeded(OTHER_CLUSTER)),
-        ),
+        (Ok(BackupAnswer::Committed(Index(0))), Ok(None)),
+        (Ok(BackupAnswer::Committed(Index(5))), Ok(Some(behind))),
+        (Ok(BackupAnswer::Nothing), Ok(None)),
         (Err(BackupFailure::OutdatedKey), Ok(Some(Hold::OutdatedKey))),
         (Err(BackupFailure::Key(String::new())), Ok(None)),
         (Err(BackupFailure::Unavailable), Ok(None)),
@@ -285,7 +279,7 @@ fn backup_has_the_same_effect_on_data_for_all_entry_points() {
             read_backup(&mut startup, backup.clone());
             let outcome = decide(&mut startup, &[], true).map(|decision| plan_of(Ok(decision)).hold);
             assert_eq!(outcome, expected, "{ids:?}");
-            // A leader ends every conflict.
+            // A leader ends every hold.
             assert_eq!(
                 plan_of(decide(&mut startup, &[answer_with_leader()], false)).hold,
                 None
@@ -300,7 +294,7 @@ fn restart_waits_for_neither_peers_nor_the_backup_once_one_of_them_has_answered(
         plan_of(decide(&mut used(ids.clone()), &[], false));
 
         let mut startup = used(ids.clone());
-        read_backup(&mut startup, Ok(Vec::new()));
+        read_backup(&mut startup, Ok(BackupAnswer::Nothing));
         plan_of(decide(&mut startup, &[], false));
 
         let mut startup = used(ids);

@@ -18,7 +18,7 @@ use crate::codec::frame::ClusterId;
 use crate::storage::layout::names_in;
 use crate::storage::outline::{GROUP, Outline};
 use crate::storage::{Identity, SET_ASIDE, StorageError};
-use crate::succession::{FirstStart, PeerData};
+use crate::succession::{FirstStart, PeerData, replacement};
 
 /// The state of a [`Startup`](super::Startup) whose directory has a readable identity.
 pub(super) struct Used {
@@ -65,6 +65,11 @@ impl Used {
             }
         };
 
+        let conflict = if replacement::is_recorded(disk.as_ref(), owner.cluster) {
+            Some(Conflict::Replaced(owner.cluster))
+        } else {
+            is_undecided.then_some(Conflict::Mounted(owner.cluster))
+        };
         Ok(Self {
             disk: Arc::clone(disk),
             plan: StartPlan {
@@ -75,8 +80,8 @@ impl Used {
                 hold: None,
             },
             id_origin,
-            first_start: FirstStart::of(disk.as_ref())?.filter(|_| !is_undecided),
-            conflict: is_undecided.then_some(Conflict::Mounted(owner.cluster)),
+            first_start: FirstStart::of(disk.as_ref())?.filter(|_| conflict.is_none()),
+            conflict,
             unfinished_join,
         })
     }
@@ -94,7 +99,9 @@ impl Used {
             self.plan.node,
             self.conflict
         );
-        self.conflict = evidence.successor.map(Conflict::Succeeded);
+        self.conflict = evidence
+            .is_replaced
+            .then_some(Conflict::Replaced(self.plan.cluster));
     }
 
     pub(super) fn address(&self) -> &str {
@@ -110,6 +117,9 @@ impl Used {
         round: &Round<'_>,
         backup: Option<&BackupEvidence>,
     ) -> Result<Option<StartPlan>, Conflict> {
+        if let Some(conflict @ Conflict::Replaced(_)) = &self.conflict {
+            return Err(conflict.clone());
+        }
         let plan = match self.resumed_join(round) {
             Some(introduced) => introduced.into(),
             // If no peer answers, the transport looks up the leader's address when the leader connects.

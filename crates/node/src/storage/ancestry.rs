@@ -82,10 +82,17 @@ impl Ancestry {
         *self != Self::default()
     }
 
-    /// True if a recovery has created this cluster to replace `cluster`, which must not run again.
+    /// True if a recovery has created this cluster from `cluster`. It is a mere copy unless it also
+    /// [covers](Self::covers) the members of that cluster.
     #[must_use]
     pub fn replaces(&self, cluster: ClusterId) -> bool {
         self.recovery.is_some() && self.ancestors.contains_key(&cluster)
+    }
+
+    /// True if the recovery has covered a majority of `voters`. A backup of release 0.2.2 records none.
+    #[must_use]
+    pub fn covers_addresses(&self, voters: &BTreeSet<String>) -> bool {
+        voters.is_empty() || 2 * voters.intersection(&self.peers).count() > voters.len()
     }
 
     /// True if a log of `cluster` that ends at `last` has nothing that is unaccounted for.

@@ -8,8 +8,9 @@
 //! crc32c 1a2b3c4d                              (of all lines above)
 //! ```
 //!
-//! Format 2 can have the additional lines `seen LINEAGE CHUNK` and `diverged LINEAGE` before `backup`. It is written
-//! only if one of them is needed, because releases before 0.2.3 ignore such a file.
+//! Format 2 can have the additional line `diverged LINEAGE` before `backup`, and format 3 the line `takeover` before
+//! that. The lowest sufficient format is written, because earlier releases ignore a file that they cannot read. Release
+//! 0.2.3 also wrote `seen LINEAGE CHUNK`, which is ignored.
 
 use quorate_wal::Disk;
 
@@ -34,9 +35,8 @@ pub struct Archived {
     pub current: u64,
     /// The later states, each with its index, its revision, its time, and about the earliest time of its writes.
     pub points: Vec<[u64; 4]>,
-    /// The previous writer's lineage and last chunk number when this cluster first saw them. If the backup has grown
-    /// since, this cluster is a copy and must not take it over.
-    pub first_seen_end: Option<(u64, u64)>,
+    /// True if a recovery has decided to take over the backup location, but could not reach it.
+    pub has_pending_takeover: bool,
     /// A lineage with committed entries that differ from this cluster's. Log compaction would erase that evidence.
     pub diverged_lineage: Option<u64>,
 }
@@ -50,10 +50,8 @@ impl Archived {
 
     fn from_lines(lines: &[&str]) -> Option<Self> {
         let mut lines = lines.iter().copied().peekable();
-        let first_seen_end = match lines.next_if(|line| line.starts_with("seen ")) {
-            Some(line) => Some(numbers::<2>(line)?.into()),
-            None => None,
-        };
+        lines.next_if(|line| line.starts_with("seen "));
+        let has_pending_takeover = lines.next_if_eq(&"takeover").is_some();
         let diverged_lineage = match lines.next_if(|line| line.starts_with("diverged ")) {
             Some(line) => Some(numbers::<1>(line)?[0]),
             None => None,
@@ -66,7 +64,7 @@ impl Archived {
             began,
             current,
             points,
-            first_seen_end,
+            has_pending_takeover,
             diverged_lineage,
         })
     }
@@ -77,15 +75,16 @@ impl Archived {
     /// If the disk fails.
     pub fn write(&self, disk: &dyn Disk) -> Result<(), StorageError> {
         let mut optional = String::new();
-        optional.extend(
-            self.first_seen_end
-                .map(|(lineage, last)| format!("seen {lineage} {last}\n")),
-        );
+        optional.extend(self.has_pending_takeover.then_some("takeover\n"));
         optional.extend(
             self.diverged_lineage
                 .map(|lineage| format!("diverged {lineage}\n")),
         );
-        let format = if optional.is_empty() { 1 } else { 2 };
+        let format = match (self.has_pending_takeover, self.diverged_lineage) {
+            (true, _) => 3,
+            (false, Some(_)) => 2,
+            (false, None) => 1,
+        };
         let mut text = format!(
             "{}\nformat {format}\n{optional}backup {} {} {} {}\n",
             METADATA.title, self.url_checksum, self.safe, self.began, self.current
@@ -97,6 +96,12 @@ impl Archived {
     }
 }
 
+/// Identifies a backup location in this file and in health reports. It must not change between releases.
+#[must_use]
+pub fn url_checksum(url: &str) -> u32 {
+    crc32c::crc32c(url.trim_end_matches('/').as_bytes())
+}
+
 /// The numbers after the first word of a line.
 fn numbers<const N: usize>(line: &str) -> Option<[u64; N]> {
     let numbers = line.split(' ').skip(1).map(|word| word.parse().ok());
@@ -106,7 +111,7 @@ fn numbers<const N: usize>(line: &str) -> Option<[u64; N]> {
 pub(super) const METADATA: MetadataFile<Archived> = MetadataFile {
     name: FILE,
     title: "quorate archived",
-    format: 2,
+    format: 3,
     max_bytes: 2 << 20,
     parse: |file| Archived::from_lines(&file.lines).ok_or(Corruption::MalformedLine),
 };
@@ -119,16 +124,27 @@ mod tests {
         "quorate archived\nformat 1\nbackup 7 90 1800 1803\npoint 95 41 1802 1\ncrc32c b00c819c\n";
 
     #[test]
-    fn first_seen_end_is_stored_in_format_2() {
+    fn format_2_is_read_without_its_seen_line() {
         let disk = quorate_wal::MemDisk::new();
+        whole_file::replace(&disk, FILE, include_str!("../../tests/golden/archived-v2.txt")).unwrap();
         let archived = Archived {
             points: vec![[95, 41, 1802, 1]],
-            first_seen_end: Some((2, 1042)),
+            ..Archived::default()
+        };
+        assert_eq!(Archived::read(&disk), Some(archived));
+    }
+
+    #[test]
+    fn pending_takeover_is_stored_in_format_3() {
+        let disk = quorate_wal::MemDisk::new();
+        let archived = Archived {
+            url_checksum: 7,
+            has_pending_takeover: true,
             ..Archived::default()
         };
         archived.write(&disk).unwrap();
         let text = whole_file::read(&disk, FILE, 999).unwrap().unwrap();
-        assert_eq!(text, include_bytes!("../../tests/golden/archived-v2.txt"));
+        assert_eq!(text, include_bytes!("../../tests/golden/archived-v3.txt"));
         assert_eq!(Archived::read(&disk), Some(archived));
     }
 

@@ -123,3 +123,13 @@ const SMALL_FILES: [&str; 10] = [
     progress::FILE,
     starts::FILE,
 ];
+
+/// Returns the size of a file or a directory tree. Whatever cannot be read counts as empty.
+pub(crate) fn tree_bytes(disk: &dyn Disk, path: &Path) -> u64 {
+    // Listing fails for a regular file.
+    if let Ok(names) = disk.list(path) {
+        return names.iter().map(|name| tree_bytes(disk, &path.join(name))).sum();
+    }
+    let file = disk.open(path, quorate_wal::OpenMode::Read);
+    file.and_then(|file| file.len()).unwrap_or(0)
+}

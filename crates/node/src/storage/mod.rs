@@ -7,7 +7,7 @@
 //! MACHINE        the kind of machine whose data this is, unless that is a raw one
 //! PEERS          the directory that each peer was first seen with
 //! ORIGIN         whether the cluster started with an empty store or with an import
-//! PREDECESSOR    the cluster from whose data this one was restored, if it may continue that one's backup
+//! PREDECESSOR    the cluster from which a release before 0.3.0 has restored the data
 //! PROGRESS       the state that the log must have reached, kept apart from the log
 //! RESERVE        room for a snapshot on a disk that is full
 //! STARTS         the last start of each peer, and the entry that its log must have reached

@@ -1,5 +1,5 @@
-//! The file `PREDECESSOR`, by which a restored cluster may write to the continuous backup of the cluster before it.
-//! After a recovery, the surviving member also uses it to tell the old cluster's members of that recovery.
+//! The file `PREDECESSOR`, in which releases before 0.3.0 named the cluster from which a cluster was restored. It is
+//! the only record of that in data from before 0.2.2, which has no `ANCESTRY`.
 //!
 //! ```text
 //! quorate predecessor
@@ -11,8 +11,8 @@
 
 use quorate_wal::Disk;
 
+use super::StorageError;
 use super::metadata::{Corruption, MetadataFile};
-use super::{StorageError, whole_file};
 use crate::codec::frame::ClusterId;
 
 /// The name of the file.
@@ -23,34 +23,23 @@ pub const FILE: &str = "PREDECESSOR";
 pub struct Predecessor {
     /// Its id.
     pub cluster: ClusterId,
-    /// The numbers of the newest lineage and of that one's last object at the time of the restore. If the backup has
-    /// grown since, that cluster still runs. `None` after a recovery from other data, whose first leader records the
-    /// end in `ARCHIVED`. A lineage is one history without a gap in the backup.
+    /// Where the predecessor's backup ended at the time of the restore. `None` after a recovery from a member's data.
     pub end: Option<(u64, u64)>,
 }
 
 impl Predecessor {
     /// The text of the file.
-    #[must_use]
-    pub fn format(&self) -> String {
+    fn format(&self) -> String {
         let end = self.end.map(|(lineage, last)| format!("end {lineage} {last}\n"));
         METADATA.text_of(&format!("cluster {}\n{}", self.cluster, end.unwrap_or_default()))
     }
 
-    /// Reads the file. A corrupt one allows nothing, and counts as missing.
+    /// Reads the file. A corrupt one counts as missing.
     ///
     /// # Errors
     /// Fails if the disk fails, or a later release has written the file.
     pub fn read(disk: &dyn Disk) -> Result<Option<Self>, StorageError> {
         METADATA.read(disk)?.unless_corrupt()
-    }
-
-    /// Replaces the file.
-    ///
-    /// # Errors
-    /// If the disk fails.
-    pub fn write(&self, disk: &dyn Disk) -> Result<(), StorageError> {
-        whole_file::replace(disk, FILE, &self.format())
     }
 
     fn parse(text: &str) -> Option<Self> {

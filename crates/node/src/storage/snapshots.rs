@@ -298,6 +298,11 @@ impl Snapshots {
             .map(Arc::new)
             .map_err(error_of(id))
     }
+
+    /// Returns the size of the old data in the `set-aside` subdirectory.
+    pub(crate) fn set_aside_bytes(&self) -> u64 {
+        super::layout::tree_bytes(self.disk(), Path::new(super::identity::SET_ASIDE))
+    }
 }
 
 /// The chunks of a snapshot, in order.

@@ -5,14 +5,15 @@
 //! - The only member with data keeps its log back to its older snapshot, because nobody can send it another one.
 //! - The entries that a continuous backup still needs stay, up to [`Allowance::held_bytes`].
 //! - Where room is scarce, none of this holds. Each finished file of the log goes, after a snapshot if it needs one, and so
-//!   do spare files and the dead bytes of segments.
+//!   do spare files and the dead bytes of segments. A file waits only for a backup that is about to upload it.
 //! - Only a snapshot frees room, and it needs some. So a little is kept in a file of its own, for the case that
 //!   another program takes all the rest.
 //!
 //! The [`Saver`](crate::saver::Saver) calls [`SpaceManager::look`] regularly, and before it reports a snapshot as saved.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+
+use quorate_wal::locks::Mutex;
 
 use quorate_raft::snapshot::LogBounds;
 use quorate_raft::{EntryId, Index, MemberKind};
@@ -57,16 +58,24 @@ impl Allowance {
 
 /// The index after which a reader of the log still needs all entries. It begins at 0. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct LogHold(Arc<AtomicU64>);
+pub struct LogHold(Arc<Mutex<Held>>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Held {
+    after: Index,
+    uploading_after: Option<Index>,
+}
 
 impl LogHold {
     /// Lets the entries up to `index` go.
     pub fn keep_after(&self, index: Index) {
-        self.0.store(index.0, Ordering::Relaxed);
+        self.0.lock().after = index;
     }
 
-    fn index(&self) -> Index {
-        Index(self.0.load(Ordering::Relaxed))
+    /// Keeps the entries after `index` even if free space is low, because the reader will have them within seconds. The
+    /// reader passes `None` once it has stalled, or it could keep the disk full.
+    pub fn set_uploading(&self, index: Option<Index>) {
+        self.0.lock().uploading_after = index;
     }
 }
 
@@ -147,8 +156,12 @@ impl SpaceManager {
         let most = room
             .map_or(u64::MAX, |room| room.free / 4)
             .min(self.allowance.held_bytes);
-        let held = self.hold.as_ref().map(LogHold::index);
+        let hold = self.hold.as_ref().map(|hold| *hold.0.lock());
+        let held = hold.map(|hold| hold.after);
         let affordable = held.filter(|held| !is_scarce && bytes_after(&files, *held) <= most);
+        let uploading = hold
+            .and_then(|hold| hold.uploading_after)
+            .filter(|after| bytes_after(&files, *after) <= self.allowance.held_bytes);
         let fallback = fallback.map(|id| id.index);
         let retained = if is_scarce {
             0
@@ -161,6 +174,7 @@ impl SpaceManager {
                 delete_through: fallback
                     .into_iter()
                     .chain(affordable)
+                    .chain(uploading)
                     .fold(delete_through, Index::min),
                 // This takes no room, because it keeps no finished file.
                 keep_after: fallback.into_iter().chain(held).min(),

@@ -1,10 +1,11 @@
 //! The description of a member's data that is part of its answers to status requests and inquiries.
 
 use prost::Message as _;
-use quorate_raft::{EntryId, Index, Term};
+use quorate_raft::{Configuration, EntryId, Index, Term};
 
 use crate::codec::Introduction;
 use crate::codec::frame::ClusterId;
+use crate::roster::address_of;
 use crate::source::{Condition, Data};
 use crate::storage::ancestry::Ancestry;
 
@@ -48,9 +49,23 @@ impl Provenance {
     /// Returns the provenance in `answer`, unless it is missing or malformed.
     #[must_use]
     pub fn of(answer: &Introduction) -> Option<Self> {
-        WireProvenance::decode(answer.provenance.as_deref()?)
-            .ok()
-            .map(Self::from)
+        Self::decode(answer.provenance.as_deref()?)
+    }
+
+    /// Decodes the result of [`Self::encode`].
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        WireProvenance::decode(bytes).ok().map(Self::from)
+    }
+}
+
+impl Ancestry {
+    /// True if the recovery has stopped a quorum of these members, or its operator has declared them lost. A recovery
+    /// that fills a staging cluster with production's data covers only the staging members.
+    #[must_use]
+    pub fn covers(&self, members: &Configuration) -> bool {
+        let is_covered =
+            |node| address_of(members, node).is_some_and(|address| self.peers.contains(&address));
+        self.recovery.is_some() && !members.is_unknown() && members.has_quorum(is_covered)
     }
 }
 

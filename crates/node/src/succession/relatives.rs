@@ -6,13 +6,14 @@
 //!
 //! # Invariants
 //!
-//! - A rival causes only a health finding. Either side may have acknowledged writes, so an operator must choose.
-//!   The exception is a recovered cluster that has never had a leader (see [`SiblingCheck`]).
+//! - Of two rivals that both have a leader, exactly one [yields](Relatives::yields_to): its members stop, and keep
+//!   their data. Until they have, both sides report split brain.
+//! - A cluster never yields to a copy of itself.
 //! - An ancestry is adopted only from a member of the same cluster, and never replaces a recorded one.
 
 use std::path::Path;
 
-use quorate_raft::{EntryId, Index, NodeId, Status};
+use quorate_raft::{Configuration, EntryId, Index, NodeId, Status};
 use quorate_wal::{Disk, OpenMode};
 
 use super::Provenance;
@@ -30,10 +31,6 @@ pub struct Relatives {
     own: Provenance,
     /// False if `own.ancestry` is empty, or was inferred from files that can be left from earlier data.
     has_ancestry_file: bool,
-    /// The cluster that an operator declared lost when this node's data was built.
-    recovered: Option<ClusterId>,
-    /// True if this node had a leader when it met a successor. No successor can then stop this run.
-    ignores_successor: bool,
     /// True if the node has a snapshot, as every member of a restored cluster has once it has caught up.
     has_snapshot: bool,
     /// True once another member has reported that the cluster has no recorded ancestry.
@@ -60,7 +57,7 @@ struct Rival {
 pub enum Discovery {
     /// Write this ancestry to the data directory, and then call [`Relatives::on_ancestry_saved`].
     Ancestry(Ancestry),
-    /// Stop the node, because a recovery has replaced its cluster.
+    /// [Record](super::replacement::record) that the cluster was replaced, and stop the node.
     Replaced,
 }
 
@@ -90,9 +87,7 @@ impl Relatives {
                 ancestry,
                 ..Provenance::default()
             },
-            recovered: predecessor.filter(|it| it.end.is_none()).map(|it| it.cluster),
             has_ancestry_file,
-            ignores_successor: false,
             has_snapshot: false,
             is_known_original: false,
             configuration_index: Index::ZERO,
@@ -129,7 +124,7 @@ impl Relatives {
 
     pub(crate) fn note_status(&mut self, status: &Status) {
         self.own.last = status.last;
-        self.own.is_active = status.leader.is_some() || self.ignores_successor;
+        self.own.is_active = status.leader.is_some();
         self.has_snapshot = status.snapshot.index > Index::ZERO;
 
         // A recovery stops the rival's members, and then adds them to this cluster. If the membership has changed for
@@ -140,17 +135,29 @@ impl Relatives {
         self.configuration_index = status.configuration_index;
     }
 
-    /// True if an operator has declared `cluster` lost, and has created this node's cluster to replace it.
-    pub(crate) fn has_replaced(&self, cluster: ClusterId) -> bool {
-        let is_ancestor = self.recovered == Some(cluster) || self.own.ancestry.replaces(cluster);
-        is_ancestor && cluster != self.own.cluster
-    }
+    /// True if this node, whose cluster has these `members`, must stop because the cluster of `peer` takes precedence.
+    #[must_use]
+    pub fn yields_to(&self, peer: &Provenance, members: &Configuration) -> bool {
+        let own = &self.own;
+        if peer.cluster == own.cluster {
+            return false;
+        }
+        let is_covered = peer.ancestry.covers(members);
+        if peer.ancestry.ancestors.contains_key(&own.cluster) {
+            return is_covered;
+        }
+        if !own.is_active || !peer.is_active {
+            return false;
+        }
 
-    /// Notes that a recovery has replaced this node's cluster. True if the node must stop. If the cluster still has a
-    /// leader, there are two histories, and one process must not decide which of them ends.
-    pub(crate) fn on_replaced(&mut self) -> bool {
-        self.ignores_successor |= self.own.is_active;
-        !self.ignores_successor
+        let is_ancestor = own.ancestry.ancestors.contains_key(&peer.cluster);
+        let is_sibling = !is_ancestor && own.ancestry.is_related(own.cluster, peer.cluster, &peer.ancestry);
+        match own.ancestry.recovery {
+            // Neither recovery has seen the other, so any order will do, provided that both sides agree on it.
+            Some(attempt) => is_sibling && is_covered && peer.ancestry.recovery > Some(attempt),
+            // A restore has replaced nothing, so it gives way to the cluster that runs at its members' addresses.
+            None => is_ancestor || (is_sibling && is_covered),
+        }
     }
 
     /// True if the other members must be asked for the cluster's ancestry. A joining node asks immediately. If it
@@ -195,7 +202,7 @@ impl Relatives {
                 }
                 // A peer with an empty log has just joined, and may not have the ancestry itself.
                 self.is_known_original |= peer.last != EntryId::ZERO;
-            } else if peer.ancestry.replaces(self.own.cluster) && self.on_replaced() {
+            } else if self.yields_to(peer, roster.configuration()) {
                 return Some((address.clone(), Discovery::Replaced));
             } else if self.is_rival(address, peer, roster) {
                 self.note_rival(peer.cluster, Some(address.clone()));

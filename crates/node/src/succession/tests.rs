@@ -4,12 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
-use quorate_raft::{Configuration, EntryId, Index, NodeId, Term};
+use quorate_raft::{
+    Config, Configuration, EntryId, GroupId, Index, Limits, MemberKind, Node, NodeId, Session, Status,
+    Stored, Term,
+};
 use quorate_wal::MemDisk;
 
 use super::*;
 use crate::codec::frame::ClusterId;
-use crate::codec::{Incarnation, Inquiry, Introduction, StartRecord};
+use crate::codec::{Incarnation, Inquiry, Introduction, MemberContext, StartRecord};
 use crate::golden::check_golden;
 use crate::roster::Roster;
 use crate::storage::ancestry::{Ancestry, Attempt};
@@ -152,7 +155,7 @@ fn split_brain_is_reported_while_a_related_cluster_may_have_other_writes() {
 }
 
 #[test]
-fn recovered_cluster_passes_on_its_ancestry_and_stops_leaderless_old_members() {
+fn recovered_cluster_passes_on_its_ancestry() {
     let peer = Provenance {
         cluster: NEW,
         last: RESTORED,
@@ -165,10 +168,73 @@ fn recovered_cluster_passes_on_its_ancestry_and_stops_leaderless_old_members() {
         Some(Discovery::Ancestry(recovered()))
     );
     joiner.on_ancestry_saved(recovered());
-    assert!(joiner.has_replaced(OLD));
+    assert_eq!(round(&mut joiner, Some(peer)), None);
+}
 
-    let mut returning = Relatives::open(&MemDisk::new(), OLD);
-    assert_eq!(round(&mut returning, Some(peer)), Some(Discovery::Replaced));
+#[test]
+fn cluster_yields_only_to_a_recovery_that_has_covered_a_quorum_of_its_addresses() {
+    let old = Relatives::open(&MemDisk::new(), OLD);
+    for (ancestry, addresses, must_yield) in [
+        (recovered(), &["h:1", "h:2"][..], true),
+        (recovered(), &["h:1", "staging:2"], false),
+        (restored(), &["h:1", "h:2"], false),
+    ] {
+        let peer = active(NEW, ancestry, addresses);
+        assert_eq!(old.yields_to(&peer, &members()), must_yield, "{peer:?}");
+    }
+}
+
+#[test]
+fn exactly_one_of_two_recoveries_of_a_cluster_yields() {
+    let sides = [1, 2].map(|nonce| {
+        let ancestry = Ancestry {
+            recovery: Some(Attempt { number: 1, nonce }),
+            ..restored()
+        };
+        active(ClusterId(10 + nonce), ancestry, &["h:1", "h:2", "h:3"])
+    });
+    let yields = [(0, 1), (1, 0)].map(|(own, peer)| {
+        let mut relatives = Relatives::open(&directory_with(&sides[own].ancestry), sides[own].cluster);
+        relatives.note_status(&status_with_leader());
+        relatives.yields_to(&sides[peer], &members())
+    });
+    assert_eq!(yields, [true, false]);
+}
+
+/// A cluster with a leader, whose recovery has covered `addresses`.
+fn active(cluster: ClusterId, mut ancestry: Ancestry, addresses: &[&str]) -> Provenance {
+    ancestry.peers = addresses.iter().map(|&address| address.to_owned()).collect();
+    Provenance {
+        cluster,
+        last: RESTORED,
+        is_active: true,
+        ancestry,
+    }
+}
+
+fn status_with_leader() -> Status {
+    let config = Config {
+        id: NodeId(1),
+        group: GroupId(0),
+        kind: MemberKind::Full,
+        session: Session(1),
+        seed: 1,
+        election_ticks: 10,
+        heartbeat_ticks: 1,
+        leases: None,
+        limits: Limits::default(),
+    };
+    Status {
+        leader: Some(NodeId(2)),
+        ..Node::new(config, Stored::new(members())).unwrap().status()
+    }
+}
+
+/// Three voters. Node `n` has the address `h:n`.
+fn members() -> Configuration {
+    let info = |n: u64| (NodeId(n), MemberContext::at("", format!("h:{n}")).into_info());
+    let members = Configuration::new([1, 2, 3].map(NodeId), []).unwrap();
+    members.with_info((1..=3).map(info)).unwrap()
 }
 
 fn unused_recovered_node() -> Relatives {
@@ -201,7 +267,7 @@ fn only_a_sibling_prevents_the_first_election_of_a_recovered_cluster() {
         is_active: true,
         ..sibling()
     };
-    let drill = Provenance {
+    let copy = Provenance {
         ancestry: restored(),
         ..sibling()
     };
@@ -209,7 +275,7 @@ fn only_a_sibling_prevents_the_first_election_of_a_recovered_cluster() {
         (None, true),
         (Some(old_data(11)), true),
         (Some(replaced), true),
-        (Some(drill), true),
+        (Some(copy), true),
         (Some(with_ancestors([(ClusterId(9), RESTORED)].into())), true),
         (Some(with_ancestors([].into())), false),
         (Some(sibling()), false),
@@ -280,6 +346,7 @@ fn claim_keeps_its_encoding() {
         address: String::new(),
         rival: Some(OLD.0),
         claimants: vec!["a:1".to_owned(), "b:1".to_owned()],
+        ..Inquiry::default()
     };
     let encoded = bytes::Bytes::from(inquiry.encode_to_vec());
     check_golden("claim.hex", [&encoded]);

@@ -6,6 +6,7 @@
 //! - A member that has been part of the cluster never bootstraps an empty one.
 
 use super::ClusterFile;
+use super::FIRST_MEMBERS;
 use super::creation::check_backup_url;
 use super::marker::{Marker, Markers, PeerAddress, directory_of};
 use crate::terminal::describe;
@@ -138,6 +139,15 @@ impl MemberFile {
                     marker.display()
                 );
             }
+            return Ok(Start::Join);
+        }
+        if may_bootstrap && !has_data && self.file.has_only_new_addresses() {
+            tracing::warn!(
+                "this member will not bootstrap an empty cluster, because all addresses in {} have changed since it \
+                 was created; to move the cluster, give its members the same file. If no cluster has ever used this \
+                 file, delete its line `{FIRST_MEMBERS}`",
+                self.path.display()
+            );
             return Ok(Start::Join);
         }
         if may_bootstrap {

@@ -41,6 +41,8 @@ pub struct ClusterFile {
     pub secret: ClusterSecret,
     wanted: Wanted,
     external_tls: Option<ExternalTls>,
+    /// The checksums of the addresses with which the file was created. Empty if the file does not record them.
+    first_members: Vec<String>,
 }
 
 /// The reason why a cluster file is invalid.
@@ -85,6 +87,7 @@ impl ClusterFile {
         Self {
             settings,
             secret,
+            first_members: address_checksums(&wanted).collect(),
             wanted,
             external_tls: None,
         }
@@ -150,23 +153,49 @@ impl ClusterFile {
         // Blank lines in place of the settings keep the line numbers in errors correct.
         lines[..=heading].fill("");
         let wanted = parse_members(&lines.join("\n"))?;
-        Ok(Self::new(settings, wanted, secret).with_external_tls(external_tls))
+        let first_members = before
+            .lines()
+            .find_map(|line| line.trim().strip_prefix(FIRST_MEMBERS));
+        Ok(Self {
+            settings,
+            secret,
+            wanted,
+            external_tls,
+            first_members: first_members
+                .unwrap_or_default()
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect(),
+        })
     }
 
     /// Returns the text of the file, including the secret.
     #[must_use]
     pub fn to_text(&self) -> String {
         let lines: Vec<String> = self.members().iter().map(ToString::to_string).collect();
+        let first_members = match self.first_members.as_slice() {
+            [] => String::new(),
+            checksums => format!("{FIRST_MEMBERS} {}\n\n", checksums.join(" ")),
+        };
         let access = match self.external_tls {
             None => "has full access to the cluster and can decrypt its backups",
             Some(_) => "can decrypt the cluster's backups",
         };
         format!(
-            "{HEADER}\n# Anyone who can read it {access}.\n\n{SETTINGS_COMMENT}\n{}\n{MEMBERS_HEADING}\n{MEMBERS_COMMENT}\n{}\n\n{}",
+            "{HEADER}\n# Anyone who can read it {access}.\n\n{SETTINGS_COMMENT}\n{}\n\
+             {MEMBERS_HEADING}\n{MEMBERS_COMMENT}\n{}\n\n{first_members}{}",
             self.settings.to_text(self.external_tls),
             lines.join("\n"),
             self.secret.to_text()
         )
+    }
+
+    /// True if no member has an address with which the file was created. The cluster then probably exists on other
+    /// machines, of which the listed ones may know nothing else.
+    #[must_use]
+    pub fn has_only_new_addresses(&self) -> bool {
+        !self.first_members.is_empty()
+            && address_checksums(&self.wanted).all(|checksum| !self.first_members.contains(&checksum))
     }
 
     /// Returns the desired membership.
@@ -197,6 +226,12 @@ impl ClusterFile {
     }
 }
 
+/// A search and replace of addresses must not change the record, so it has checksums.
+fn address_checksums(wanted: &Wanted) -> impl Iterator<Item = String> {
+    let members = wanted.members().iter();
+    members.map(|member| format!("{:08x}", crc32c::crc32c(member.address.as_bytes())))
+}
+
 fn read_bytes(path: &Path) -> anyhow::Result<Vec<u8>> {
     // Opening a pipe could block forever, and a member could not reload it.
     let metadata = fs::metadata(path)?;
@@ -212,6 +247,9 @@ fn read_bytes(path: &Path) -> anyhow::Result<Vec<u8>> {
 pub const FILE_NAME: &str = "cluster.conf";
 const MAX_BYTES: u64 = 1 << 20;
 const MEMBERS_HEADING: &str = "[members]";
+
+/// This line is a comment, so that release 0.2.3 accepts the file.
+pub(crate) const FIRST_MEMBERS: &str = "# first-members:";
 const HEADER: &str = "# Quorate cluster file. Keep it identical on all members, and keep a copy offline.";
 const SETTINGS_COMMENT: &str = "# After changing a setting, restart the members one at a time.";
 const MEMBERS_COMMENT: &str = "\

@@ -115,7 +115,11 @@ impl Ending {
                     "If it is permanently down",
                     options.repeated_with(&flag("--abandon", name)),
                 ),
-            PlanError::BackupAdvancing(names) => ending(Kind::NeedsChoice).with_running_members("Repair the network", names, options),
+            PlanError::RunningElsewhere(_) => ending(Kind::NeedsChoice).suggest(
+                "To move the cluster, give those members the same member list. To recover with their data, list them \
+                 again. To recover without it, stop them. Then run",
+                again,
+            ),
             PlanError::MayBeRunning(reasons) => {
                 let names = reasons.keys().cloned().collect();
                 ending(Kind::NeedsChoice).with_running_members("Fix that error", &names, options)
@@ -171,8 +175,7 @@ impl Ending {
     /// Explains an execution that has failed before it stopped any member.
     pub(super) fn not_started(error: RecoveryError, options: &Options) -> Self {
         let purpose = if matches!(error, RecoveryError::Refused(_)) {
-            "Fix this, or stop those members to recover without their data. In a drill, make sure instead that the \
-             member list has no production address. Then run"
+            "Fix this, or stop those members to recover without their data. Then run"
         } else {
             "Fix this, and run"
         };
@@ -181,7 +184,7 @@ impl Ending {
 
     pub(super) fn with_choices(self, sources: &[Source], options: &Options) -> Self {
         sources.iter().fold(self, |ending, source| {
-            let (purpose, flags) = choice(source);
+            let (purpose, flags) = choice(source, sources);
             ending.suggest(purpose, options.command_with(&flags))
         })
     }
@@ -197,14 +200,19 @@ impl Ending {
         self
     }
 
-    fn with_running_members(self, remedy: &str, names: &BTreeSet<String>, options: &Options) -> Self {
+    pub(super) fn with_running_members(
+        self,
+        remedy: &str,
+        names: &BTreeSet<String>,
+        options: &Options,
+    ) -> Self {
         let flags = Vec::from_iter(names.iter().map(|name| flag("--abandon", name)));
         self.suggest(
             format!("{remedy}, or stop {} and run", show::members(names)),
             options.repeated_with(""),
         )
         .suggest(
-            "To create a new cluster anyway, which is safe only if those members are permanently down",
+            "To create a new cluster anyway, and lose the writes that only those members have",
             options.repeated_with(&flags.join(" ")),
         )
     }
@@ -265,7 +273,7 @@ pub(crate) fn next_commands(survey: &Survey, invocation: &Invocation) -> Vec<(St
     };
     choices
         .iter()
-        .map(choice)
+        .map(|source| choice(source, &choices))
         .map(|(purpose, flags)| (purpose, invocation.recover_command(&flags)))
         .collect()
 }
@@ -298,8 +306,8 @@ fn completion(interrupted: &Interrupted, survey: &Survey, invocation: &Invocatio
     (purpose, invocation.recover_command(&words.join(" ")))
 }
 
-/// Returns the purpose and the flags of the command that keeps `source`.
-fn choice(source: &Source) -> (String, String) {
+/// Returns the purpose and the flags of the command that keeps `source`, which is one of `sides`.
+fn choice(source: &Source, sides: &[Source]) -> (String, String) {
     if matches!(source.id, SourceId::Backup(_)) && !source.data.is_restorable() {
         let purpose = "A restored cluster has not backed up its writes. To continue with its data \
                        directory, which may be hidden beneath a mount point";
@@ -309,10 +317,16 @@ fn choice(source: &Source) -> (String, String) {
         .data
         .cluster()
         .map(|cluster| format!(" (cluster {cluster})"));
+    let others = sides.iter().filter(|side| side.id != source.id);
+    let mut lost = Vec::from_iter(others.map(|other| show::writes_only_in(other, source)));
+    if lost.is_empty() {
+        lost.push("the writes that it lacks".to_owned());
+    }
     let purpose = format!(
-        "To continue with {}{}, and discard the writes that it lacks",
+        "To continue with {}{}, and discard {}",
         show::source(source),
-        cluster.unwrap_or_default()
+        cluster.unwrap_or_default(),
+        lost.join(" and ")
     );
     (purpose, keep_flags(&source.id))
 }

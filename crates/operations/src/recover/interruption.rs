@@ -5,7 +5,9 @@
 use super::ending::{Ending, Kind};
 use super::options::{Options, flag};
 use super::show;
-use quorate::recovery::{Aborted, Activity, LocalMember, Plan, RecoveryError, Site, SourceId, Stage, Survey};
+use quorate::recovery::{
+    Aborted, Activity, LocalMember, MemberReport, Plan, RecoveryError, Site, SourceId, Stage, Survey,
+};
 
 /// An execution that has ended early.
 pub(super) struct Interruption {
@@ -22,7 +24,20 @@ impl Interruption {
             let ending = self.canceled(client, options).await;
             return self.with_other_sources(ending, builder, options);
         }
-        if self.stage == Stage::Fencing {
+        if let RecoveryError::Aborted(Aborted::Objection(_)) = &self.error {
+            return self.refused(options);
+        }
+        if let RecoveryError::NoBackup = &self.error {
+            return self.ending("The members have joined, so the recovery need not be repeated.");
+        }
+        if let RecoveryError::Aborted(Aborted::TakeoverFailed(_)) = &self.error {
+            let ending = self.canceled(client, options).await;
+            return ending.suggest(
+                "If the location cannot be written to, give the members a new one, and run",
+                options.command_with("--source OLD_URL"),
+            );
+        }
+        if matches!(self.stage, Stage::Fencing | Stage::TakingOver) {
             return self.canceled(client, options).await;
         }
 
@@ -47,9 +62,46 @@ impl Interruption {
         ending
     }
 
+    /// Explains an objection by the owner of the backup location.
+    fn refused(&self, options: &Options) -> Ending {
+        let ending = Ending::new(
+            Kind::NeedsChoice,
+            format!(
+                "The recovery was refused, and no data was changed: {}.",
+                self.error
+            ),
+        );
+        let unreachable = show::unreachable_members(&self.survey);
+        let has_data = self
+            .survey
+            .reports
+            .values()
+            .any(|report| report.current().is_some());
+        if has_data && !unreachable.is_empty() {
+            return ending.with_running_members("Repair the network", &unreachable, options);
+        }
+        ending
+            .suggest(
+                "To replace that cluster, stop it and run",
+                options.repeated_with(""),
+            )
+            .suggest(
+                "To make a copy of it instead, give these members their own backup location, and run",
+                options.command_with("--source URL --keep backup"),
+            )
+    }
+
     /// A member stays fenced if it has missed the cancellation, or if an earlier recovery had stopped it.
     async fn canceled(&self, client: &LocalMember, options: &Options) -> Ending {
-        let reports = client.survey().await.unwrap_or_default().reports;
+        let survey = client.survey().await.unwrap_or_default();
+        let mut clusters = self.survey.reports.values().filter_map(MemberReport::cluster);
+        let was_replaced = |cluster| self.survey.is_replaced(cluster);
+        let has_build_failed = matches!(self.error, RecoveryError::Aborted(Aborted::BuildFailed(..)));
+        let has_taken_over = has_build_failed && self.survey.own_backup.is_some_and(|own| own.is_examined);
+        if has_taken_over || clusters.any(|cluster| survey.is_replaced(cluster) && !was_replaced(cluster)) {
+            return self.ending(REPLACED).suggest(COMPLETE, options.repeated_with(""));
+        }
+        let reports = survey.reports;
         let mut stopped = self.plan.participants();
         stopped.retain(|name| reports.get(name).is_none_or(|report| report.fence.is_some()));
         let state = if stopped.is_empty() {
@@ -105,6 +157,7 @@ impl Interruption {
 }
 
 const COMPLETE: &str = "To complete the recovery";
+const REPLACED: &str = "No data was changed, but the old cluster was replaced, and stays stopped until you complete the recovery.";
 const UNFINISHED: &str = "The recovery is unfinished, and members may be unavailable until you complete it.";
 const SWITCHING: &str = "The votes move only once a quorum and all members of the new site have the same members file, \
                          have caught up, and have no corrupt data.";

@@ -1,7 +1,7 @@
 //! The JSON output of `recover`: one object, with the fields of the steps that were reached.
 
+use super::DataKind;
 use super::ending::Ending;
-use super::show::MemberSetup;
 use super::{show, show_progress};
 use quorate::archive::{Goal, Moment, Point};
 use quorate::recovery::{Action, Outcome, Plan, Source, SourceId, Survey};
@@ -31,7 +31,7 @@ impl Record {
         self.0["target"] = json!({ "revision": revision, "time": point.map(|point| point.rfc3339()) });
     }
 
-    pub(super) fn set_plan(&mut self, plan: &Plan, survey: &Survey, setup: MemberSetup) {
+    pub(super) fn set_plan(&mut self, plan: &Plan, survey: &Survey, data_kind: DataKind) {
         let action = match plan.action {
             Action::Rebuild(_) => "rebuild",
             Action::Switchover(..) => "switchover",
@@ -45,8 +45,8 @@ impl Record {
             "is_failover": rebuild.is_some_and(|rebuild| rebuild.is_failover),
             "rejoining": plan.rejoining,
             "resuming": plan.resuming,
-            "losses": show::losses(plan, survey, setup, None),
-            "warnings": show::warnings(plan, survey, setup),
+            "losses": show::losses(plan, survey, data_kind, None),
+            "warnings": show::warnings(plan, survey, data_kind),
         });
     }
 
@@ -54,8 +54,8 @@ impl Record {
         self.0["credentials"] = json!(notes);
     }
 
-    pub(super) fn set_outcome(&mut self, outcome: &Outcome, before: &Survey, setup: MemberSetup) {
-        self.set_plan(&outcome.plan, before, setup);
+    pub(super) fn set_outcome(&mut self, outcome: &Outcome, before: &Survey, data_kind: DataKind) {
+        self.set_plan(&outcome.plan, before, data_kind);
         self.0["cluster_id"] = json!(outcome.cluster.to_string());
         self.0["old_data"] = json!(show_progress::old_data(outcome, before));
         self.0["remaining_steps"] = json!(show_progress::remaining_steps(outcome));

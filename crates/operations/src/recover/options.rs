@@ -42,8 +42,8 @@ pub struct Options {
     /// Make this member's site the active one, without losing any write. The other site becomes the standby
     #[arg(long, value_name = "NAME", group = "intent")]
     pub(super) switchover: Option<String>,
-    /// Continue without this unreachable member, even though it may be running a cluster. This can cause split brain.
-    /// Can be repeated
+    /// Continue without this unreachable member, even if it is running. It stops when it reaches the new cluster or the
+    /// backup, and the writes that only it has are lost. Can be repeated
     #[arg(long, value_name = "NAME")]
     pub(super) abandon: Vec<String>,
     /// Recover even if the same command has already done so, or another recovery is unfinished. This can discard the

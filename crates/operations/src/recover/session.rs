@@ -3,10 +3,11 @@
 //! A point-in-time recovery restores before it asks, because only a replay shows whether the target can be reached, and
 //! at which revision.
 
+use super::DataKind;
 use super::ending::{Ending, Kind};
 use super::interruption::Interruption;
 use super::json::Record;
-use super::show::{self, MemberSetup};
+use super::show;
 use super::show_progress::{self, ProgressLines};
 use super::{Options, Program, Sources, prepare, say, sources};
 use crate::terminal::{interrupt, output};
@@ -25,7 +26,7 @@ pub(super) struct Session<'a, P> {
     record: &'a mut Record,
     program: P,
     sources: Sources,
-    setup: MemberSetup,
+    data_kind: DataKind,
     /// The target of a point-in-time recovery.
     target: Option<Goal>,
     /// The point that was last restored from a continuous backup, if its time is known.
@@ -40,16 +41,13 @@ pub(super) struct Session<'a, P> {
 
 impl<'a, P: Program> Session<'a, P> {
     pub(super) fn new(options: &'a Options, record: &'a mut Record, program: P, sources: Sources) -> Self {
-        let setup = MemberSetup {
-            data: program.data_kind(),
-            owns_examined_backup: sources.examines_own_backup,
-        };
+        let data_kind = program.data_kind();
         Self {
             options,
             record,
             program,
             sources,
-            setup,
+            data_kind,
             target: None,
             restored_point: None,
             shown_notes: Vec::new(),
@@ -66,8 +64,11 @@ impl<'a, P: Program> Session<'a, P> {
         }
         let plan = planned.plan();
         let survey = planned.survey();
-        self.record.set_plan(plan, survey, self.setup);
-        say(options, &show::plan(plan, survey, self.setup, target.as_deref()));
+        self.record.set_plan(plan, survey, self.data_kind);
+        say(
+            options,
+            &show::plan(plan, survey, self.data_kind, target.as_deref()),
+        );
         self.show_credentials();
         if options.dry_run {
             let ending = Ending::new(Kind::Planned, "This was a dry run, so nothing was changed.");
@@ -161,7 +162,7 @@ impl<'a, P: Program> Session<'a, P> {
         let survey = planned.survey();
         let error = match result {
             Ok(outcome) => {
-                self.record.set_outcome(&outcome, survey, self.setup);
+                self.record.set_outcome(&outcome, survey, self.data_kind);
                 let text = show_progress::outcome(&outcome, survey, &self.sources.client.data_dir);
                 return Ok(Ending::new(Kind::Recovered, text));
             }

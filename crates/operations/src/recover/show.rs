@@ -13,14 +13,6 @@ use quorate::recovery::{
 use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;
 
-/// The local member's settings that affect the risks of a plan.
-#[derive(Clone, Copy)]
-pub(super) struct MemberSetup {
-    pub(super) data: DataKind,
-    /// True if the member is configured to write to the backup location that the plan has examined.
-    pub(super) owns_examined_backup: bool,
-}
-
 /// Describes the situation, the sources, and what was not reached.
 pub(super) fn survey(survey: &Survey, plan: Option<&Plan>) -> String {
     let mut table = Table::new();
@@ -132,21 +124,21 @@ fn mark(source: &Source, plan: &Plan) -> &'static str {
 }
 
 /// Describes the steps and the risks of a plan. `target` is the point that a point-in-time recovery has resolved.
-pub(super) fn plan(plan: &Plan, survey: &Survey, setup: MemberSetup, target: Option<&str>) -> String {
-    let steps = steps(plan, survey, setup, target).into_iter().zip(1..);
+pub(super) fn plan(plan: &Plan, survey: &Survey, data_kind: DataKind, target: Option<&str>) -> String {
+    let steps = steps(plan, survey, data_kind, target).into_iter().zip(1..);
     let numbered = String::from_iter(steps.map(|(step, number)| format!("\n  {number}. {step}")));
-    let mut losses = losses(plan, survey, setup, target);
+    let mut losses = losses(plan, survey, data_kind, target);
     if losses.is_empty() {
         losses.push("Nothing that any of the sources above contains.".to_owned());
     }
     format!(
         "\nPlan:{numbered}{}{}",
         section("What may be lost", losses),
-        section("WARNING", warnings(plan, survey, setup))
+        section("WARNING", warnings(plan, survey, data_kind))
     )
 }
 
-fn steps(plan: &Plan, survey: &Survey, setup: MemberSetup, target: Option<&str>) -> Vec<String> {
+fn steps(plan: &Plan, survey: &Survey, data_kind: DataKind, target: Option<&str>) -> Vec<String> {
     let mut steps = Vec::new();
     match &plan.action {
         Action::Rebuild(rebuild) => {
@@ -155,11 +147,12 @@ fn steps(plan: &Plan, survey: &Survey, setup: MemberSetup, target: Option<&str>)
                 |target| format!("{target} in the continuous backup"),
             );
             steps.extend(preparation(&plan.participants(), survey));
+            steps.extend(takeover_step(plan, survey).map(str::to_owned));
             steps.push(format!(
                 "Create a new cluster on member {:?} from {data}.",
                 rebuild.builder
             ));
-            steps.push(revision_step(setup.data).to_owned());
+            steps.push(revision_step(data_kind).to_owned());
             if rebuild.is_failover {
                 steps.push(format!(
                     "Fail over to the site of member {:?}. The other site becomes the standby.",
@@ -178,6 +171,7 @@ fn steps(plan: &Plan, survey: &Survey, setup: MemberSetup, target: Option<&str>)
         Action::Continue(cluster) => {
             steps.push(format!("Keep cluster {cluster}, with its data and revisions."));
             steps.extend(preparation(&plan.rejoining, survey));
+            steps.extend(takeover_step(plan, survey).map(str::to_owned));
         }
         _ => {}
     }
@@ -218,13 +212,13 @@ fn preparation(participants: &BTreeSet<String>, survey: &Survey) -> impl Iterato
     stop.into_iter().chain(keep)
 }
 
-pub(super) fn losses(plan: &Plan, survey: &Survey, setup: MemberSetup, target: Option<&str>) -> Vec<String> {
+pub(super) fn losses(plan: &Plan, survey: &Survey, data_kind: DataKind, target: Option<&str>) -> Vec<String> {
     let mut lines = Vec::from_iter(plan.losses.iter().map(|lost| loss(lost, survey)));
     let Some(rebuild) = plan.rebuild() else {
         return lines;
     };
     if plan.intent.is_point_in_time() {
-        let included = if setup.data == DataKind::Application {
+        let included = if data_kind == DataKind::Application {
             "timers and sessions"
         } else {
             "leases"
@@ -310,9 +304,9 @@ fn loss(loss: &Loss, survey: &Survey) -> String {
     }
 }
 
-pub(super) fn warnings(plan: &Plan, survey: &Survey, setup: MemberSetup) -> Vec<String> {
+pub(super) fn warnings(plan: &Plan, survey: &Survey, data_kind: DataKind) -> Vec<String> {
     let mut lines = Vec::new();
-    if plan.rebuild().is_some() && setup.data == DataKind::MigratingKeyspace {
+    if plan.rebuild().is_some() && data_kind == DataKind::MigratingKeyspace {
         lines.push(
             "This plan ends the live migration (--replicate-from), and nothing is replicated to or from etcd \
              afterward. If etcd is the source, the clients stay with it, so start this cluster with empty data \
@@ -328,19 +322,15 @@ pub(super) fn warnings(plan: &Plan, survey: &Survey, setup: MemberSetup) -> Vec<
                 .to_owned(),
         );
     }
-    if setup.owns_examined_backup && may_be_drill(plan) {
-        lines.push(
-            "The new cluster takes over this backup location, unless the original cluster is still writing to it. For \
-             a drill, give the members their own location and use --source."
-                .to_owned(),
-        );
+    if plan.rebuild().is_some() {
+        lines.extend(ownership_warnings(survey));
     }
     let unreachable = unreachable_members(survey);
     if plan.rebuild().is_some() && !unreachable.is_empty() {
         lines.push(format!(
-            "This command cannot stop {}. Continue only if you have made sure that unreachable members are down \
-             and stay down: behind a network partition, they may still accept writes (split brain). If you can \
-             bring them back with their data, do that first.",
+            "This command cannot stop {}. Behind a network partition, unreachable members accept writes until they \
+             can reach the new cluster or the backup (split brain). If you can bring them back with their data, do \
+             that first.",
             members(&unreachable)
         ));
     }
@@ -364,15 +354,49 @@ pub(super) fn warnings(plan: &Plan, survey: &Survey, setup: MemberSetup) -> Vec<
     lines
 }
 
-/// True if nothing shows that the restored backup is the members' own, or that they have another one.
-fn may_be_drill(plan: &Plan) -> bool {
-    let Some(Rebuild {
-        source, predecessor, ..
-    }) = plan.rebuild()
-    else {
-        return false;
+fn ownership_warnings(survey: &Survey) -> Vec<String> {
+    let mut lines = Vec::new();
+    let unlisted = Vec::from_iter(survey.unlisted_addresses().into_keys());
+    if !unlisted.is_empty() {
+        lines.push(format!(
+            "The cluster also had members at {}, which are not listed and do not answer. Any later writes that only \
+             they had are lost.",
+            unlisted.join(", ")
+        ));
+    }
+    let sources = survey.sources();
+    let has_successor = |cluster| {
+        sources
+            .iter()
+            .any(|source| source.data.ancestry.replaces(cluster))
     };
-    matches!(source.id, SourceId::Backup(_)) && predecessor.is_none()
+    let mut replaced = sources.iter().filter_map(|source| source.data.cluster());
+    if replaced.any(|cluster| survey.is_replaced(cluster) && !has_successor(cluster)) {
+        lines.push(
+            "An earlier recovery has replaced this cluster, and its data was not found. If that recovery was \
+             completed, this plan loses the writes since then."
+                .to_owned(),
+        );
+    }
+    lines
+}
+
+/// Describes what the plan does about the members' backup location.
+fn takeover_step(plan: &Plan, survey: &Survey) -> Option<&'static str> {
+    let terms = plan.takeover(survey)?;
+    let is_examined = survey.own_backup.is_some_and(|own| own.is_examined);
+    let has_data = !terms.held.is_empty();
+    Some(if is_examined && has_data && terms.overrules_held {
+        "Take over the members' backup location. If the old cluster is still running, this stops it."
+    } else if is_examined {
+        "Take over the members' backup location, which permanently replaces the cluster that writes to it. If that \
+         cluster is still running, the recovery is refused."
+    } else if has_data {
+        "Take over the members' backup location as soon as it can be reached. If the old cluster is still running by \
+         then, this stops it."
+    } else {
+        "Back up to the members' backup location, unless it has another cluster's backup."
+    })
 }
 
 fn serving_bytes(survey: &Survey) -> u64 {
@@ -424,6 +448,33 @@ pub(super) fn source(source: &Source) -> String {
         (Some(revision), _) => format!("{name} at revision {revision}"),
         (None, Some(last)) => format!("{name} at log entry {last}"),
         (None, None) => name,
+    }
+}
+
+/// Describes what is lost if `kept` continues instead of `other`.
+pub(super) fn writes_only_in(other: &Source, kept: &Source) -> String {
+    let ancestry = &other.data.ancestry;
+    let replaced_at = other
+        .data
+        .cluster()
+        .and_then(|cluster| kept.data.ancestry.ancestors.get(&cluster));
+    let is_related = other
+        .data
+        .cluster()
+        .zip(kept.data.cluster())
+        .is_some_and(|(own, cluster)| {
+            own != cluster && ancestry.is_related(own, cluster, &kept.data.ancestry)
+        });
+    let shared = replaced_at.or(is_related.then_some(&ancestry.first_entry));
+    let count = other
+        .data
+        .last()
+        .zip(shared)
+        .map(|(last, shared)| last.index.0.saturating_sub(shared.index.0));
+    match count {
+        Some(1) => format!("the last log entry of {}", label(&other.id)),
+        Some(count @ 2..) => format!("the last {count} log entries of {}", label(&other.id)),
+        Some(0) | None => format!("the writes that only {} has", label(&other.id)),
     }
 }
 

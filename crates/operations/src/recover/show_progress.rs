@@ -1,7 +1,7 @@
 //! Describes the progress and the outcome of a recovery.
 
 use super::show::{self, members, section};
-use quorate::recovery::{Activity, Outcome, Progress, Slot, SourceId, Stage, Survey};
+use quorate::recovery::{Activity, FirstBackup, Outcome, Progress, Slot, Stage, Survey};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -37,6 +37,8 @@ impl ProgressLines {
         let waiting = members(progress.waiting_for);
         let line = match progress.stage {
             Stage::Fencing => format!("Stopping {waiting}"),
+            Stage::TakingOver => "Taking over the backup location, unless its owner objects".to_owned(),
+            Stage::BackingUp(_) => "Waiting for the first backup".to_owned(),
             Stage::Building => format!("Creating the new cluster on {waiting}"),
             Stage::Joining(_) => format!("Waiting for {waiting} to join and catch up"),
             Stage::Switching(..) => format!("Moving the votes to {waiting}"),
@@ -67,15 +69,14 @@ pub(super) fn outcome(outcome: &Outcome, before: &Survey, data_dir: &Path) -> St
     } else {
         format!(" Cluster {cluster} will accept writes once you have started its members.")
     };
-    let has_backup = before
-        .external
-        .iter()
-        .any(|source| matches!(source.id, SourceId::Backup(_)));
-    if has_backup && outcome.plan.rebuild().is_some() {
-        text += "\nIf the members have a continuous backup, it resumes within a minute, unless another cluster \
-                 still writes to its location; check it with `quorate status`.";
-    }
-
+    text += match outcome.first_backup {
+        Some(FirstBackup::Restorable) => " Its backup is current.",
+        Some(FirstBackup::Uploading(_)) => " Its backup starts when its members do.",
+        None if outcome.plan.takeover(before).is_some() => {
+            "\nIt has NO backup yet, because the backup location was not taken over; see `quorate status`."
+        }
+        None => "",
+    };
     let locations = old_data(outcome, before).into_iter().map(|(name, path)| {
         if name == before.local {
             format!("member {name:?}: {}", data_dir.join(path).display())
@@ -114,11 +115,9 @@ pub(super) fn remaining_steps(outcome: &Outcome) -> BTreeMap<&String, &'static s
             "if it has missed an earlier recovery, run `quorate recover` on its machine first. Then start it \
              with its usual command.",
         ),
-        // Returning members could otherwise give the old cluster a quorum. While the recovered cluster is down,
-        // the command would not find it, and would create yet another one.
         None => Some(
-            "leave it stopped until the recovered cluster is running. Then, unless its disk is empty, run \
-             `quorate recover` on its machine BEFORE you start it.",
+            "start it with its usual command. If it has writes that the new cluster lacks, it waits until you run \
+             `quorate recover` on its machine.",
         ),
     };
     survey

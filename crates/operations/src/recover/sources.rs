@@ -63,6 +63,12 @@ impl Sources {
         client.backup = backup.as_ref().map(|backup| backup.config.clone());
 
         let mut surveyor = Surveyor::new(client.clone());
+        let both = client.backup.as_ref().zip(member.backup.as_ref());
+        let examines_own_backup = both.is_some_and(|(examined, own)| is_same_location(examined, own));
+        // The examined one has the key from the command line.
+        if !examines_own_backup {
+            surveyor.own_backup.clone_from(&member.backup);
+        }
         surveyor.abandoned = options.abandon.iter().cloned().collect();
         surveyor.requested_lineage = options.lineage;
         surveyor.backup_timeout = options.backup_timeout;
@@ -75,9 +81,8 @@ impl Sources {
             }
         }
 
-        let both = client.backup.as_ref().zip(member.backup.as_ref());
         let mut sources = Self {
-            examines_own_backup: both.is_some_and(|(examined, own)| is_same_location(examined, own)),
+            examines_own_backup,
             client,
             backup,
             paths: BTreeMap::new(),
@@ -136,7 +141,7 @@ fn own_backup(member: &LocalMember, options: &Options) -> Option<ArchiveConfig> 
         .filter(|_| !options.ignore_backup && !uses_running_cluster)
 }
 
-/// The new cluster continues this backup, so the plan must account for its writes and revisions. It is no candidate.
+/// The new cluster takes over this backup, so the plan must account for its writes and revisions. It is no candidate.
 fn describe_replaced_backup(own: &ArchiveConfig, timeout: Duration) -> Option<Source> {
     let lineages = own.sources(timeout).inspect_err(|error| {
         output::print_error(&format!(
@@ -167,6 +172,14 @@ fn select_backup(
     let (mut config, is_from_command_line) = match (own, named) {
         (Some(own), Some(named)) if !is_same_location(&own, &named) => (named, true),
         (Some(own), _) => (own, false),
+        (None, Some(named))
+            if member
+                .backup
+                .as_ref()
+                .is_some_and(|own| is_same_location(own, &named)) =>
+        {
+            (member.backup.clone().unwrap_or(named), false)
+        }
         (None, Some(named)) => (named, true),
         (None, None) => return Ok(None),
     };

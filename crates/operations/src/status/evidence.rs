@@ -135,6 +135,17 @@ pub async fn examine(
             evidence.survey = survey;
         }
     }
+    if let Some(backup) = &client.backup {
+        evidence.survey.set_own_backup(&backup.url());
+    }
+    if !has_leader {
+        // Without a complete answer, the diagnosis stays as it is.
+        let _ = timeout_at(
+            Deadline::start().instant(),
+            client.survey_unlisted(&mut evidence.survey),
+        )
+        .await;
+    }
     evidence.local = Some(local);
     Ok(evidence)
 }

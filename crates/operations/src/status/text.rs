@@ -52,7 +52,7 @@ fn headline(report: &Report) -> String {
         State::Degraded => format!("Degraded: the cluster {service}{tolerance}."),
         State::Unavailable => "Unavailable: no reachable member accepts writes.".to_owned(),
         State::SplitBrain => {
-            "Split brain: the members have diverged, and any write that they accept may be lost.".to_owned()
+            "Split brain: the members have diverged, and the writes of one side will be lost.".to_owned()
         }
         State::Unknown => "Unknown: no member could be asked whether the cluster accepts writes.".to_owned(),
     }

@@ -60,7 +60,6 @@ impl Archiving {
             policy: Policy::with_retention(settings.retention),
             auto_restore: settings.auto_restore,
             identity,
-            seat: super::seat::of(&config.data_dir),
             kind,
             disk: Arc::clone(disk),
             clock: Box::new(move || read_clocks(origin)),
@@ -70,13 +69,17 @@ impl Archiving {
         Ok(Some(Arc::new(Self { archiver, store, url })))
     }
 
-    /// Copies new log entries to the backup until `stop` is closed.
-    pub(crate) fn ship(&self, status: &watch::Receiver<Arc<Status>>, stop: &Queue<()>) {
+    /// Copies new log entries to the backup until `stop` is closed. Calls `leave` if a recovery has replaced the
+    /// cluster.
+    pub(crate) fn ship(&self, status: &watch::Receiver<Arc<Status>>, leave: &dyn Fn(), stop: &Queue<()>) {
         let mut shipping = ShipLoop::new(self);
         let mut announced = None;
         repeat(stop, || {
             let status = Arc::clone(&status.borrow());
             let pause = shipping.step(self, &status);
+            if shipping.is_replaced() {
+                leave();
+            }
             // The lineage is found again after every failed upload, which must not look like progress.
             if let Some(lineage) = shipping.lineage()
                 && announced != Some((status.term, lineage))

@@ -3,19 +3,20 @@
 
 use std::time::Duration;
 
-use quorate_node::recovery::Source;
-use quorate_node::startup::{BackupCheck, BackupFailure, BackupReader};
+use quorate_node::startup::{BackupCheck, BackupFailure, BackupReader, Claimant};
 
-use super::{Archive, ArchiveConfig, ArchiveError};
+use super::{ArchiveConfig, ArchiveError};
 use crate::recovery::{Lineages, RecoveryError};
 
 impl ArchiveConfig {
     pub(crate) fn into_reader(self) -> BackupReader {
         Box::new(move |check| {
-            self.read_for(check).map_err(|error| {
-                tracing::warn!(%error, "failed to check whether the continuous backup has newer data");
-                self.classify(&error, check)
-            })
+            let asked = check.clone();
+            self.read_within(START_CHECK_TIMEOUT, move |archive| archive.answer(&asked))
+                .map_err(|error| {
+                    tracing::warn!(%error, "failed to check whether the continuous backup has newer data");
+                    self.classify(&error, check)
+                })
         })
     }
 
@@ -40,9 +41,9 @@ impl ArchiveConfig {
         }
     }
 
-    fn classify(&self, error: &ArchiveError, check: BackupCheck) -> BackupFailure {
+    fn classify(&self, error: &ArchiveError, check: &BackupCheck) -> BackupFailure {
         // A key that has never fitted is a wrong setting. One that no longer fits predates a rotation.
-        if let (ArchiveError::WrongKey, BackupCheck::Start(cluster, _)) = (error, check)
+        if let (ArchiveError::WrongKey, &BackupCheck::Start(Claimant { cluster, .. })) = (error, check)
             && self.read_within(START_CHECK_TIMEOUT, move |archive| {
                 archive.has_readable_object_of(cluster)
             }) == Ok(true)
@@ -57,18 +58,6 @@ impl ArchiveConfig {
             BackupFailure::Key(error.to_string())
         } else {
             BackupFailure::Unavailable
-        }
-    }
-
-    fn read_for(&self, check: BackupCheck) -> Result<Vec<Source>, ArchiveError> {
-        match check {
-            BackupCheck::Start(cluster, last) => self.read_within(START_CHECK_TIMEOUT, move |archive| {
-                if archive.ends_within(cluster, last)? {
-                    return Ok(Vec::new());
-                }
-                archive.sources()
-            }),
-            BackupCheck::Bootstrap => self.read_within(START_CHECK_TIMEOUT, Archive::sources),
         }
     }
 }

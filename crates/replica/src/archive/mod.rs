@@ -8,12 +8,12 @@
 //! ```no_run
 //! # use quorate::{Config, StateMachine, Typed};
 //! # use quorate::archive::{ArchiveConfig, Moment};
-//! # fn example<S: StateMachine>(config: Config, new: Config) -> Result<(), Box<dyn std::error::Error>> {
+//! # fn example<S: StateMachine>(config: Config, copy: Config) -> Result<(), Box<dyn std::error::Error>> {
 //! let archive = ArchiveConfig::new("s3://backups/seats")?.key_file("/etc/seats/backup.key");
 //! let node = config.archive(archive.clone()).start::<S>()?;
-//! // After the loss of the cluster, on each machine of the new one:
-//! new.restore_archive(&archive, Moment::Latest, Typed::<S>::default)?;
-//! let node = new.archive(archive).start::<S>()?;
+//! // A separate copy. To replace a lost cluster, use `quorate::recovery` instead.
+//! copy.restore_archive(&archive, Moment::Latest, Typed::<S>::default)?;
+//! let node = copy.start::<S>()?;
 //! # Ok(())
 //! # }
 //! ```
@@ -28,26 +28,26 @@ mod location;
 mod lookup;
 mod mounts;
 mod restore;
-mod seat;
+mod takeover;
 
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 #[doc(hidden)]
+pub use quorate_archive::Replayed;
+#[doc(hidden)]
 pub use quorate_archive::rfc3339;
 pub use quorate_archive::{
     Archive, ArchiveError, BucketError, Damage, Goal, Loss, Moment, Point, Progress, Span, Survey, Watch,
 };
-#[doc(hidden)]
-pub use quorate_archive::{Catalog, Replayed};
 use quorate_bucket::{Location, Store};
 use quorate_node::recovery::Source;
 
 pub(crate) use archiving::Archiving;
-pub(crate) use lookup::Lookup;
 #[doc(hidden)]
 pub use restore::{SKIPS_WRITES, Scratch, planned_end};
+pub(crate) use takeover::Claimed;
 
 use crate::config::Config;
 
@@ -108,8 +108,8 @@ impl ArchiveConfig {
     }
 
     /// Sets whether a [managed](crate::managed) cluster automatically restores the latest backup when no
-    /// member has any data. Unless they run in place of the original cluster, the members first watch the
-    /// backup for up to a minute, to find out whether that cluster is still running.
+    /// member has any data. The restore takes over the backup location, and is refused if the original cluster is still
+    /// running.
     #[must_use]
     pub fn auto_restore(mut self, is_allowed: bool) -> Self {
         self.auto_restore = is_allowed;

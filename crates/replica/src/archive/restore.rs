@@ -37,8 +37,8 @@ impl Config {
     /// The restore replays the commands that follow the last full backup, so the state machine must support
     /// the version that wrote those commands. The disk needs enough free space for two copies of the state.
     ///
-    /// Stop the old cluster, then call this method on every member with the same `goal`. The new cluster can
-    /// reuse the backup location, where it starts a new backup lineage (timeline).
+    /// Call this method on every member with the same `goal`. The result is a copy, which needs its own backup
+    /// location. Only a [recovery](crate::recovery) takes over that of the original cluster.
     ///
     /// # Errors
     /// Returns an error if the data directory is in use, the recovery target cannot be restored, the
@@ -105,7 +105,6 @@ fn succession_of<M: Machine>(state: &Replayed<M>) -> Succession {
     ];
     Succession {
         checksum: crc32c::crc32c(restore_point.map(u64::to_le_bytes).as_flattened()),
-        predecessor: state.predecessor,
         skipped: state.later_lineages,
         ..Succession::default()
     }

@@ -15,7 +15,6 @@ use quorate_wal::OsDisk;
 use super::Staging;
 use crate::config::Config;
 use crate::error::StartError;
-use crate::storage::predecessor::{self, Predecessor};
 use crate::storage::{self, Beginning, StateChunks};
 use crate::threads;
 
@@ -23,8 +22,6 @@ use crate::threads;
 pub struct Restoration<'a> {
     /// The log position of its first snapshot, and the options of its segments.
     pub beginning: Beginning,
-    /// The cluster whose continuous backup it may continue.
-    pub predecessor: Option<Predecessor>,
     /// The clusters that it replaces. [`Ancestry::first_entry`] is taken from `beginning`.
     pub ancestry: Ancestry,
     /// The names and contents of the program's own metadata files.
@@ -49,14 +46,7 @@ impl Staging {
             first_entry: restoration.beginning.id,
             ..restoration.ancestry
         };
-        let predecessor = restoration.predecessor.map(|predecessor| predecessor.format());
-        let mut files = restoration.files.to_vec();
-        files.extend(
-            predecessor
-                .iter()
-                .map(|text| (predecessor::FILE, text.as_bytes())),
-        );
-        threads::bootstrap(&config, &files, restoration.beginning, |segments| {
+        threads::bootstrap(&config, restoration.files, restoration.beginning, |segments| {
             fill(segments, &mut ancestry)
         })?;
 

@@ -16,7 +16,6 @@ use super::{Backup, BackupError, Replay, Restoration, Staging};
 use crate::config::{ClusterId, Config, Start};
 use crate::error::StartError;
 use crate::machine::Machine;
-use crate::storage::predecessor::Predecessor;
 use crate::storage::{self, Beginning, StateChunks, kind};
 use crate::{Setup, cluster_id, threads};
 
@@ -25,8 +24,6 @@ use crate::{Setup, cluster_id, threads};
 pub(crate) struct Succession {
     /// The checksum from which the new cluster's id is derived.
     pub(crate) checksum: u32,
-    /// The cluster whose continuous backup it may continue.
-    pub(crate) predecessor: Option<Predecessor>,
     /// The number of clusters that may have been restored from the same state before. It begins above their indexes.
     pub(crate) skipped: u64,
     /// The highest log index that clients may have seen elsewhere. It begins above that too.
@@ -180,7 +177,6 @@ impl Config {
         let kind = header.kind.as_deref().map(kind::format);
         let restoration = Restoration {
             beginning,
-            predecessor: succession.predecessor,
             ancestry,
             files: &Vec::from_iter(kind.iter().map(|text| (kind::FILE, text.as_bytes()))),
         };

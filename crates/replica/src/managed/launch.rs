@@ -2,27 +2,23 @@
 //! and the server differ only in their [`Launcher`]. See docs/internals/design/membership.md.
 //!
 //! - An automatic restore builds a new single-member cluster from the continuous backup. It writes to a scratch
-//!   directory. Its result is installed only if it is complete, and the lifecycle still allows it after the other
-//!   members have been asked again.
+//!   directory. Its result is installed only if it is complete, the lifecycle still allows it after the other members
+//!   have been asked again, and it has taken over the backup location.
 //! - A startup error is retried only if it reports corruption that the lifecycle can handle.
 
 use std::error::Error;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use quorate_node::managed::{Directory, Next, ROUND};
+use quorate_node::managed::Next;
 use quorate_node::recovery::Duty;
 use quorate_node::startup::StartPlan;
-use tokio::task::JoinSet;
 
-use super::{Managed, blocking};
+use super::Managed;
 use crate::PeerDialer;
 use crate::archive::ArchiveConfig;
 use crate::config::{Config, Host, Start};
 use crate::error::StartError;
-use crate::storage::predecessor::Predecessor;
 use crate::storage::{self, Damage, Remedy};
 use crate::transport::Questioner;
 
@@ -64,8 +60,6 @@ pub enum Origin {
     OldData {
         /// Its directory.
         from: PathBuf,
-        /// Its cluster, whose continuous backup the new one may continue.
-        predecessor: Option<Predecessor>,
         /// The highest revision that clients may have seen elsewhere, or 0. The new cluster starts far above it.
         revision_floor: u64,
         /// Bytes from the operator's tool, which are empty outside of a recovery.
@@ -79,13 +73,6 @@ pub enum Origin {
 pub type Job = Box<dyn FnOnce() -> Result<(), Box<dyn Error + Send + Sync>> + Send>;
 /// A callback that gets the bytes that a restore has read so far, and the total. `Break` cancels the restore.
 pub type Progress = Box<dyn Fn(u64, u64) -> ControlFlow<()> + Send>;
-
-/// Whether a [`Job`] has written a whole data directory.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum JobOutcome {
-    Complete,
-    Failed,
-}
 
 impl Managed {
     /// Carries out the decisions of the process until a node runs.
@@ -164,17 +151,13 @@ impl Managed {
         // `wait` consumes `config`, which frees the peer port for the node.
         let next = self.wait(next, config, &questioner, &duty).await?;
 
-        // If this future is dropped, so is this value, which cancels a restore on its blocking thread.
-        let cancel_on_drop = Arc::new(());
-        let origin = match next {
-            Next::Retry | Next::Diagnose => return Ok(None),
-            Next::Open(plan) => return self.open(data_dir, launcher, plan).await,
-            Next::Bootstrap(assignment) => {
-                return launcher
-                    .launch(assignment.into_plan(Start::Bootstrap))
-                    .await
-                    .map(Some);
-            }
+        match next {
+            Next::Retry | Next::Diagnose => Ok(None),
+            Next::Open(plan) => self.open(data_dir, launcher, plan).await,
+            Next::Bootstrap(assignment) => launcher
+                .launch(assignment.into_plan(Start::Bootstrap))
+                .await
+                .map(Some),
             Next::Join(assignment) => {
                 let id = format!("{:016x}", assignment.node.0);
                 tracing::info!(
@@ -183,22 +166,14 @@ impl Managed {
                      unless it is a standby, and any previous data has been moved to the `set-aside` \
                      subdirectory of the data directory"
                 );
-                return launcher.launch(assignment.into_plan(Start::Join)).await.map(Some);
+                launcher.launch(assignment.into_plan(Start::Join)).await.map(Some)
             }
-            #[cfg_attr(
-                not(feature = "archive"),
-                allow(unused_variables, reason = "no backup can be configured")
-            )]
             Next::Restore => {
-                tracing::warn!("no member has any data; restoring the cluster from the continuous backup");
-                let progress = self.shared.progress(&cancel_on_drop);
                 let archive = archive.expect("only a backup in the settings is restorable");
-                Origin::Backup(Box::new(archive), progress)
+                self.restore(data_dir, launcher, archive, &questioner).await?;
+                Ok(None)
             }
-        };
-
-        self.restore(data_dir, launcher, origin, &questioner).await?;
-        Ok(None)
+        }
     }
 
     /// Starts a node from existing data. Returns `None` if that data has vanished since it was examined.
@@ -254,88 +229,4 @@ impl Managed {
         });
         Ok(informed.await?)
     }
-
-    /// Builds the data of a new cluster, which the next attempt starts if the lifecycle adopts it.
-    async fn restore<L: Launcher>(
-        &self,
-        data_dir: &Path,
-        launcher: &mut L,
-        origin: Origin,
-        questioner: &Questioner,
-    ) -> Result<(), L::Error> {
-        // If this member looked unreachable in the meantime, an operator could build a second cluster without it.
-        let mut port = match self.active_gate() {
-            Some(gate) => gate.answer_on(&launcher.prepare().await?)?,
-            None => JoinSet::new(),
-        };
-        let job = launcher.job(origin, &data_dir.join(Directory::NEW_DATA))?;
-        let result = blocking(job).await.map_err(|error| error.to_string());
-        let outcome = if result.is_ok() {
-            JobOutcome::Complete
-        } else {
-            JobOutcome::Failed
-        };
-        self.end_restore(data_dir, outcome, questioner).await?;
-        port.shutdown().await;
-
-        // The backup location may become available again, so a restore is retried after a pause.
-        if let Err(problem) = result {
-            self.shared.note_failed_restore(&problem);
-        }
-        Ok(())
-    }
-
-    /// Lets the lifecycle adopt or discard the scratch directory of a restore.
-    ///
-    /// Adoption commits with one rename. After a crash before that rename, the member's data is unchanged and the
-    /// scratch directory is never used. After a crash that follows it, the next start completes the move.
-    async fn end_restore(
-        &self,
-        data_dir: &Path,
-        outcome: JobOutcome,
-        questioner: &Questioner,
-    ) -> Result<(), StartError> {
-        // The job can take minutes. If a member has returned with its data in the meantime, acting on the earlier
-        // answers would create a second cluster.
-        let deadline = Instant::now() + BUSY_PEER_TIMEOUT;
-        let (wanted, answers, is_complete) = loop {
-            let wanted = self.shared.list.refreshed().await;
-            let answers = questioner.ask(wanted.others(&self.shared.name)).await;
-            let is_fenced = self.gate().duty() != Duty::Run;
-            let is_complete = outcome == JobOutcome::Complete && !is_fenced;
-            // A peer that is still reading its log would make the lifecycle discard the result.
-            let must_wait = is_complete && answers.has_busy_peer() && Instant::now() < deadline;
-            if !must_wait {
-                break (wanted, answers, is_complete);
-            }
-            tokio::time::sleep(ROUND).await;
-        };
-
-        let shared = Arc::clone(&self.shared);
-        let decision = self
-            .decide(data_dir, move |lifecycle| {
-                let mut is_ready = is_complete;
-                if is_complete && let Some((cluster, revision)) = lifecycle.restored_cluster(&answers)? {
-                    is_ready = shared.record_restore(cluster, revision, &wanted);
-                }
-                lifecycle.end_restore(is_ready, &answers)
-            })
-            .await;
-        *self.shared.waiting.lock() = None;
-        let is_adopted = decision?;
-
-        if is_adopted {
-            assert!(is_complete, "the result of a failed recovery was adopted");
-            tracing::info!("recovered the data for the new cluster; the other members can now join");
-        } else if is_complete {
-            tracing::warn!(
-                "discarding the recovered data because another member now has data, or because the \
-                 members file, data directory or backup location changed during recovery"
-            );
-        }
-        Ok(())
-    }
 }
-
-/// Long enough to read a large log. Two members that both build a cluster wait for each other this long.
-const BUSY_PEER_TIMEOUT: Duration = Duration::from_secs(120);

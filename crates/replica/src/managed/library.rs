@@ -212,10 +212,9 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
             Origin::Backup(archive, progress) => Ok(archive.restore_latest(&alone, machine, &progress)?),
             Origin::OldData {
                 from,
-                predecessor,
                 revision_floor,
                 context: _,
-            } => recover_from_directory(&alone, machine(), &from, predecessor, revision_floor),
+            } => recover_from_directory(&alone, machine(), &from, revision_floor),
         }))
     }
 

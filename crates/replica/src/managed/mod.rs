@@ -27,6 +27,7 @@
 // - Before each startup decision, the lifecycle gets the directory that is currently at the data directory's path. A
 //   decision about an empty mount point is therefore not applied to a volume that was mounted there later.
 
+mod auto_restore;
 mod launch;
 mod library;
 mod list;
@@ -52,7 +53,6 @@ pub use quorate_node::managed::{ListConflict, Site, Wanted, WantedError, WantedM
 #[doc(hidden)]
 pub use rebuilder::Rebuilder;
 
-use crate::archive::Lookup;
 use crate::config::Config;
 use crate::error::{MEMBERS_SETTING, StartError, Stopped};
 use crate::local::{LocalNetwork, LocalProcess};
@@ -82,8 +82,6 @@ struct Shared {
     waiting: Arc<Mutex<Option<Arc<str>>>>,
     /// The last restore that has failed. Until its pause has passed, the state of the backup counts as unknown.
     failed_restore: Mutex<Option<restoring::Failure>>,
-    /// The observations of the backup from the latest wait, on which an automatic restore relies.
-    lookup: Mutex<Option<Arc<Lookup>>>,
 }
 
 /// A lifecycle and the identity of the directory that its decisions refer to.
@@ -147,7 +145,6 @@ impl Managed {
             waiting: gate.waiting_slot(),
             gate,
             failed_restore: Mutex::new(None),
-            lookup: Mutex::new(None),
         });
         Self { shared }
     }
@@ -256,8 +253,7 @@ impl Managed {
     /// given reason.
     ///
     /// This is the case if the member needs a new member ID or a new copy of its corrupt store, if its volume was
-    /// mounted after startup, or if another member may have bootstrapped a new cluster to recover from quorum loss. It
-    /// is also the case if a [recovery](crate::recovery) has stopped the node.
+    /// mounted after startup, or if a [recovery](crate::recovery) has stopped the node or replaced its cluster.
     #[must_use]
     pub fn comes_back(&self, stopped: &Stopped) -> bool {
         // The reconciler may hold the lock while a disk hangs, and the caller must not block on that. The next start
@@ -272,7 +268,7 @@ impl Managed {
             Stopped::DirectoryReplaced(_) | Stopped::Fenced => return true,
             Stopped::Removed(_) => Stop::Removed,
             Stopped::Corrupt(_) => Stop::Corrupt,
-            Stopped::Recovered(address) => Stop::Recovered(address.to_string()),
+            Stopped::Recovered(_) => Stop::Replaced,
             Stopped::Failed(_)
             | Stopped::QueryPanicked
             | Stopped::QueryAborted

@@ -19,7 +19,6 @@ use crate::backup::{BackupError, Succession, read_stopped};
 use crate::config::Config;
 use crate::machine::Machine;
 use crate::recovery::{Builder, CorruptSource, Rebuild, SourceId};
-use crate::storage::predecessor::Predecessor;
 
 /// The steps of a recovery that need an application's state machine. All of them block.
 ///
@@ -48,7 +47,7 @@ impl<M: Machine> Rebuilder<M> {
 
     /// Restores the data directory of a stopped node.
     pub fn restore_directory(&self, from: &Path, into: &Path, floor: u64) -> Result<(), BoxError> {
-        recover_from_directory(&self.config_in(into), (self.machine)(), from, None, floor)
+        recover_from_directory(&self.config_in(into), (self.machine)(), from, floor)
     }
 
     /// Restores a backup file.
@@ -117,7 +116,6 @@ pub(super) fn recover_from_directory<M: Machine>(
     config: &Config,
     machine: M,
     from: &Path,
-    predecessor: Option<Predecessor>,
     revision_floor: u64,
 ) -> Result<(), BoxError> {
     let mut machine = config.for_replay(machine);
@@ -130,7 +128,6 @@ pub(super) fn recover_from_directory<M: Machine>(
 
     let staging = config.stage()?;
     let succession = Succession {
-        predecessor,
         revision_floor,
         inherited: Ancestry::read(&OsDisk::open(from)?)?,
         ..Succession::default()

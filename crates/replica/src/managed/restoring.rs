@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_connections::LogThrottle;
-use quorate_node::managed::{Backup, Wanted};
+use quorate_node::managed::Backup;
 use quorate_node::timeouts::CHECK_BACKUP_EVERY;
 use tokio::sync::watch;
 
 use super::{Progress, Shared};
-use crate::config::{ClusterId, Config};
+use crate::config::Config;
 use crate::error::StartError;
 
 /// A restore that has failed.
@@ -55,20 +55,6 @@ impl Shared {
                 ControlFlow::Continue(())
             }
         })
-    }
-
-    /// Records the restored cluster in the backup. Blocks. Returns false if the restore must be repeated.
-    pub(super) fn record_restore(&self, cluster: ClusterId, revision: u64, wanted: &Wanted) -> bool {
-        let lookup = self
-            .lookup
-            .lock()
-            .clone()
-            .expect("a lookup has allowed the restore");
-        let result = lookup.record_restore(cluster, revision, wanted);
-        if let Err(error) = &result {
-            self.note_failed_restore(&format!("failed to record the restore in the backup: {error}"));
-        }
-        result.is_ok()
     }
 
     /// The error of the last restore, if it is too early to retry.
@@ -111,8 +97,7 @@ pub(super) fn poll_backup(config: &Config, shared: &Arc<Shared>) -> Result<Backu
     let Some(archive) = &config.archive else {
         return Ok(BackupWatch(None));
     };
-    let lookup = archive.lookup(&config.data_dir).map_err(StartError::of_archive)?;
-    *shared.lookup.lock() = Some(Arc::clone(&lookup));
+    let lookup = archive.lookup().map_err(StartError::of_archive)?;
     let shared = Arc::clone(shared);
     let unanswered = Backup::Unknown("no response from the backup location yet".to_owned());
     let (sender, receiver) = watch::channel((unanswered, Instant::now()));
@@ -121,7 +106,7 @@ pub(super) fn poll_backup(config: &Config, shared: &Arc<Shared>) -> Result<Backu
         let asked_at = Instant::now();
         let backup = match shared.restore_backoff() {
             Some(problem) => Backup::Unknown(problem),
-            None => lookup.look(&shared.list.get()),
+            None => lookup.look(),
         };
         (backup, asked_at)
     };

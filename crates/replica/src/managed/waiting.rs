@@ -121,6 +121,7 @@ impl Managed {
             let port = Arc::clone(port);
             move |lifecycle| {
                 let addresses = lifecycle.addresses_to_poll(&inputs);
+                *port.replaced.lock() = lifecycle.replaced_cluster();
                 *port.process_status.lock() = lifecycle.process_status(&inputs.wanted);
                 Ok(addresses)
             }
@@ -162,6 +163,9 @@ fn finish_round(
     // lifecycle must know this before it decides, or it could bootstrap a second cluster.
     if let Some(cluster) = port.caller.lock().take() {
         lifecycle.on_peer_connection(cluster);
+    }
+    if let Some(address) = port.last_inquirer.lock().take() {
+        lifecycle.on_inquiry(address);
     }
     let next = lifecycle.decide(inputs, answers)?;
     *port.process_status.lock() = lifecycle.process_status(&inputs.wanted);

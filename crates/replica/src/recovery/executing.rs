@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_node::recovery::Duty;
 use quorate_node::recovery::wire::{Attachment, Request, Response};
+use quorate_node::recovery::{FirstBackup, TakeoverFailure};
 use quorate_wal::DirLock;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -22,6 +23,7 @@ use super::{
     Activity, Attempt, BuildJob, CALLBACK_TIMEOUT, Coordinator, Gate, Instruction, LocalMember, Plan,
     RETRY_PAUSE, RecoveryError, Slot, SourceId, Stage, Survey,
 };
+use crate::archive::ArchiveConfig;
 use crate::config::ClusterId;
 use crate::storage::StorageError;
 use crate::tls::Security;
@@ -80,6 +82,8 @@ pub struct Outcome {
     pub plan: Plan,
     /// The last survey. Members that are stopped complete their part when they are started.
     pub survey: Survey,
+    /// The state of the cluster's backup, if the recovery has given it the members' backup location.
+    pub first_backup: Option<FirstBackup>,
 }
 
 impl LocalMember {
@@ -88,12 +92,15 @@ impl LocalMember {
         &self,
         survey: &Survey,
         mut coordinator: Coordinator,
+        backup: Option<&ArchiveConfig>,
         options: ExecuteOptions,
         progress: impl FnMut(Progress<'_>) -> ControlFlow<()>,
     ) -> Result<Outcome, RecoveryError> {
         let mut execution = Execution {
             member: self,
             planned: survey,
+            backup,
+            takeover: JoinSet::new(),
             security: self.security()?,
             errors: BTreeMap::new(),
             request: coordinator.request().to_vec(),
@@ -113,6 +120,7 @@ impl LocalMember {
             execution.probe(coordinator.plan(), options.timeout).await?;
             let result = execution.run(&mut coordinator, options.timeout, progress).await;
             if result.is_err() {
+                execution.takeover.shutdown().await;
                 execution.cancel(coordinator).await;
             }
             result
@@ -133,6 +141,10 @@ impl LocalMember {
 struct Execution<'a> {
     member: &'a LocalMember,
     planned: &'a Survey,
+    /// The members' own backup location.
+    backup: Option<&'a ArchiveConfig>,
+    /// The takeover in progress. It runs beside the surveys, so that the operator can cancel it.
+    takeover: JoinSet<Result<(), TakeoverFailure>>,
     security: Option<Arc<Security>>,
     /// The error of the last instruction to each member, if it has failed.
     errors: BTreeMap<String, String>,
@@ -171,6 +183,7 @@ impl Execution<'_> {
         let mut last_position = None;
         let mut last_progress = Instant::now();
         loop {
+            self.follow_backup(coordinator).await;
             let survey = self.survey().await;
             let step = coordinator.step(&survey)?;
             let stage = coordinator.stage();
@@ -187,13 +200,19 @@ impl Execution<'_> {
                     cluster,
                     plan: plan.clone(),
                     survey,
+                    first_backup: coordinator.first_backup(),
                 });
             }
             if flow.is_break() {
                 return Err(RecoveryError::Canceled(stage));
             }
 
-            let position = Some((stage, waiting_for.clone(), copied_bytes(&survey)));
+            let position = Some((
+                stage,
+                waiting_for.clone(),
+                copied_bytes(&survey),
+                coordinator.first_backup(),
+            ));
             let is_busy = |name| {
                 survey
                     .reports
@@ -209,10 +228,14 @@ impl Execution<'_> {
             } else {
                 timeout
             };
-            if is_building || position != last_position {
+            // A takeover has its own time limits.
+            if is_building || stage == Stage::TakingOver || position != last_position {
                 last_position = position;
                 last_progress = Instant::now();
             } else if last_progress.elapsed() >= limit {
+                if let Stage::BackingUp(_) = stage {
+                    return Err(RecoveryError::NoBackup);
+                }
                 let members = waiting_for
                     .iter()
                     .map(|name| (name.clone(), self.state_of(name, &survey)));
@@ -224,6 +247,30 @@ impl Execution<'_> {
 
             self.send(step.send).await?;
             sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Does the coordinator's work on the backup location, and passes it the results.
+    async fn follow_backup(&mut self, coordinator: &mut Coordinator) {
+        if let Some(order) = coordinator.takeover() {
+            let backup = self.backup.expect("only a configured location is taken over");
+            if let Some(finished) = self.takeover.try_join_next() {
+                coordinator.on_takeover(finished.expect("the task is not aborted and does not panic"));
+            } else if self.takeover.is_empty() {
+                self.takeover.spawn(
+                    backup
+                        .clone()
+                        .take_over(order.clone(), coordinator.attempt().nonce),
+                );
+            }
+        } else if let (Stage::BackingUp(cluster), Some(backup)) = (coordinator.stage(), self.backup) {
+            let progress = backup.first_backup_of(cluster).await;
+            if let Some(progress) = progress {
+                coordinator.on_first_backup(progress);
+            }
+            if progress != Some(FirstBackup::Restorable) {
+                sleep(BACKUP_POLL_PAUSE).await;
+            }
         }
     }
 
@@ -413,3 +460,6 @@ impl StandIn {
 
 /// How long a failing probe, fence or cancellation is repeated.
 const INSTRUCTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Each look at the backup takes several billed requests.
+const BACKUP_POLL_PAUSE: Duration = Duration::from_millis(400);

@@ -49,9 +49,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_node::recovery::wire::{Request, Response};
 pub use quorate_node::recovery::{
-    Aborted, Action, Activity, Build, BuildInput, Condition, Coordinator, Data, Fence, Instruction, Intent,
-    Interrupted, Liveness, LogSummary, Loss, MemberReport, Peer, Plan, PlanError, Rebuild, Rejoin, Site,
-    Slot, Source, SourceId, Stage, Step, Survey, Unreachable, plan, start_over,
+    Aborted, Action, Activity, Build, BuildInput, Condition, Coordinator, Data, Fence, FirstBackup,
+    Instruction, Intent, Interrupted, Liveness, LogSummary, Loss, MemberReport, Peer, Plan, PlanError,
+    Rebuild, Rejoin, Site, Slot, Source, SourceId, Stage, Step, Survey, Unreachable, plan, start_over,
 };
 #[doc(hidden)]
 pub use quorate_node::recovery::{inspect, wire};
@@ -130,6 +130,9 @@ pub enum RecoveryError {
         /// Their names, each with its last error or state.
         members: BTreeMap<String, String>,
     },
+    /// The recovered cluster is running, but has stopped making progress with its first backup.
+    #[error("the cluster accepts writes, but has not completed a backup; `quorate status` shows the reason")]
+    NoBackup,
     /// The local data directory, peer port or certificates cannot be used.
     #[error(transparent)]
     Local(#[from] StartError),

@@ -8,8 +8,6 @@
 //!
 //! - No member is changed before the last step.
 //! - No member is stopped for a source that has not been restored.
-//! - No cluster is rebuilt while unreachable members are seen extending the backup. They are then only partitioned, and
-//!   both clusters would accept writes.
 
 use std::error::Error;
 use std::hash::{BuildHasher, RandomState};
@@ -222,10 +220,8 @@ impl PlannedRecovery {
 
     /// False if [`Self::check_again`] would gain nothing.
     fn needs_check(&self) -> bool {
-        let is_recent = self
-            .surveyed_at
-            .is_some_and(|time| time.elapsed() <= MAX_SURVEY_AGE);
-        must_watch_backup(&self.plan, &self.survey) || !is_recent
+        self.surveyed_at
+            .is_none_or(|time| time.elapsed() > MAX_SURVEY_AGE)
     }
 
     /// Takes another survey. The execution contacts only the members that were reachable for its plan, and others may
@@ -233,18 +229,10 @@ impl PlannedRecovery {
     async fn check_again(&mut self) -> Result<(), RecoveryError> {
         // A running cluster keeps extending its backup. That is irrelevant if the operator has selected one state, or
         // has abandoned that cluster.
-        let is_watching = must_watch_backup(&self.plan, &self.survey);
-        if is_watching {
-            self.surveyor.watch_backup();
-        } else if self.plan.intent.seeks_newest() && self.survey.abandoned.is_empty() {
+        if self.plan.intent.seeks_newest() && self.survey.abandoned.is_empty() {
             self.surveyor.refresh_backup();
         }
-        let survey = self.surveyor.survey().await?;
-        let earlier = std::mem::replace(&mut self.survey, survey);
-        if is_watching {
-            self.survey.check_backup_since(&earlier)?;
-        }
-
+        self.survey = self.surveyor.survey().await?;
         // This only avoids stopping members in vain. Once they have stopped, the coordinator compares their data with
         // the confirmed plan.
         let current = self.plan.revise(&self.survey).map_err(Aborted::NoPlan)?;
@@ -267,7 +255,7 @@ impl PlannedRecovery {
         let restored = &mut self.restored;
         let on_progress = |state: Progress<'_>| {
             // This call precedes the stage's first instruction.
-            if state.stage != Stage::Fencing
+            if !matches!(state.stage, Stage::Fencing | Stage::TakingOver)
                 && let Some(restored) = restored
             {
                 restored.hand_over();
@@ -275,7 +263,13 @@ impl PlannedRecovery {
             progress(state)
         };
         member
-            .coordinate(&self.survey, coordinator, options, on_progress)
+            .coordinate(
+                &self.survey,
+                coordinator,
+                self.surveyor.own_backup.as_ref(),
+                options,
+                on_progress,
+            )
             .await
     }
 }
@@ -326,15 +320,9 @@ impl LocalMember {
         options: ExecuteOptions,
         progress: impl FnMut(Progress<'_>) -> ControlFlow<()>,
     ) -> Result<Outcome, RecoveryError> {
-        // This is first, because the backup of a partitioned member is usually the newest source.
-        if self.backup.is_some() && must_watch_backup(coordinator.plan(), survey) {
-            let mut surveyor = Surveyor::new(self.clone());
-            surveyor.abandoned.clone_from(&survey.abandoned);
-            surveyor.watch_backup();
-            surveyor.survey().await?.check_backup_since(survey)?;
-        }
         self.require_restored(&coordinator)?;
-        self.coordinate(survey, coordinator, options, progress).await
+        self.coordinate(survey, coordinator, self.backup.as_ref(), options, progress)
+            .await
     }
 
     fn require_restored(&self, coordinator: &Coordinator) -> Result<(), RecoveryError> {
@@ -350,10 +338,6 @@ impl LocalMember {
 fn external_rebuild(plan: &Plan) -> Option<&Rebuild> {
     plan.rebuild()
         .filter(|rebuild| !matches!(rebuild.source.id, SourceId::Member(..)))
-}
-
-fn must_watch_backup(plan: &Plan, survey: &Survey) -> bool {
-    plan.rebuild().is_some() && survey.must_watch_backup()
 }
 
 const MAX_RESTORES: usize = 3;

@@ -73,6 +73,27 @@ impl LocalMember {
         Surveyor::new(self.clone()).survey().await
     }
 
+    /// Looks for members at the addresses that only the stored membership or the backup in `survey` names.
+    ///
+    /// # Errors
+    /// Fails if the certificates cannot be loaded.
+    #[doc(hidden)]
+    pub async fn survey_unlisted(&self, survey: &mut Survey) -> Result<(), RecoveryError> {
+        let security = self.security()?;
+        let mut pending = JoinSet::new();
+        for address in survey.unlisted_addresses().into_keys().take(MAX_ADDRESSES) {
+            let security = security.clone();
+            let route = self.route_to(&address);
+            pending.spawn(async move { (address, fetch_report(&route, security.as_deref()).await) });
+        }
+        for (address, answer) in pending.join_all().await {
+            if let Ok(report) = answer {
+                survey.on_unlisted_report(&address, &report);
+            }
+        }
+        Ok(())
+    }
+
     pub(super) async fn survey_settled_members(&self) -> Result<Survey, RecoveryError> {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         let mut answers = self.collect().await?;

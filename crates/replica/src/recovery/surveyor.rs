@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::{Activity, LocalMember, RETRY_PAUSE, RecoveryError, Source, SourceId, Survey, Unreachable};
-use crate::archive::Catalog;
+use crate::archive::ArchiveConfig;
 use crate::managed::blocking;
 
 /// Takes the surveys of one recovery. It reads the backup only once, unless it is told to read it again.
@@ -20,6 +20,9 @@ use crate::managed::blocking;
 pub struct Surveyor {
     /// The member on whose behalf the surveys are taken.
     pub member: LocalMember,
+    /// The backup location in the member's settings, which a rebuild takes over. [`LocalMember::backup`] is the one
+    /// that is examined, which may be another one or none.
+    pub own_backup: Option<ArchiveConfig>,
     /// The unreachable members that the operator has decided to leave behind, even though they may be running.
     pub abandoned: BTreeSet<String>,
     /// The backup lineage that the operator has asked for, even if it is superseded.
@@ -33,12 +36,6 @@ pub struct Surveyor {
     /// The sources that are neither a member nor a lineage of the backup.
     pub copies: Vec<Source>,
     lineages: Option<Lineages>,
-    /// The time at which the backup was last examined.
-    examined_at: Instant,
-    /// The wait before it is examined again.
-    backup_pause: Duration,
-    /// True if the last survey has reached all members, and none of them belongs to a cluster in the backup.
-    is_written_elsewhere: bool,
 }
 
 /// See [`Surveyor::probe`].
@@ -52,7 +49,7 @@ pub(crate) enum Lineages {
         not(feature = "archive"),
         expect(dead_code, reason = "no backup can be configured")
     )]
-    Read(Catalog),
+    Read(Vec<Source>),
     #[cfg_attr(
         not(feature = "archive"),
         expect(dead_code, reason = "no backup can be configured")
@@ -65,6 +62,7 @@ impl Surveyor {
     #[must_use]
     pub fn new(member: LocalMember) -> Self {
         Self {
+            own_backup: member.backup.clone(),
             member,
             abandoned: BTreeSet::new(),
             requested_lineage: None,
@@ -73,9 +71,6 @@ impl Surveyor {
             probe: None,
             copies: Vec::new(),
             lineages: None,
-            examined_at: Instant::now(),
-            backup_pause: Duration::ZERO,
-            is_written_elsewhere: false,
         }
     }
 
@@ -95,39 +90,37 @@ impl Surveyor {
 
     /// Makes the next survey examine the backup again, unless that would only repeat a timeout.
     pub(super) fn refresh_backup(&mut self) {
-        // In a drill, the original cluster keeps extending its backup, so no plan would ever stay valid.
-        if !self.is_written_elsewhere {
+        // The owner of another location keeps extending it, so no plan would ever stay valid.
+        if !self.reads_other_backup() {
             self.lineages
                 .take_if(|lineages| matches!(lineages, Lineages::Read(_)));
         }
     }
 
-    /// Like [`Self::refresh_backup`], but first gives a running cluster the time to extend the backup.
-    pub(super) fn watch_backup(&mut self) {
-        self.backup_pause = WATCH_TIME.saturating_sub(self.examined_at.elapsed());
-        self.refresh_backup();
+    fn reads_other_backup(&self) -> bool {
+        let url = |backup: &Option<ArchiveConfig>| backup.as_ref().map(ArchiveConfig::url);
+        self.member.backup.is_some() && url(&self.member.backup) != url(&self.own_backup)
     }
 
     async fn survey_once(&mut self) -> Result<Survey, RecoveryError> {
-        if self.lineages.is_none() {
-            self.examined_at = Instant::now();
-        }
         let (mut survey, lineages) = tokio::try_join!(self.survey_members(), self.survey_backup())?;
         survey.abandoned.clone_from(&self.abandoned);
         survey.requested_lineage = self.requested_lineage;
         self.lineages = lineages;
         match &self.lineages {
             None => {}
-            Some(Lineages::Read(catalog)) => {
-                survey.external = catalog.sources_for(&survey);
-                self.is_written_elsewhere = is_written_elsewhere(&survey);
-            }
+            Some(Lineages::Read(sources)) => survey.external.clone_from(sources),
             Some(Lineages::Unreachable(reason)) => survey.unreachable.push(Unreachable {
                 id: SourceId::Backup(None),
                 reason: reason.clone(),
             }),
         }
         survey.external.extend(self.copies.iter().cloned());
+        survey.reads_other_backup = self.reads_other_backup();
+        if let Some(own) = &self.own_backup {
+            survey.set_own_backup(&own.url());
+        }
+        self.member.survey_unlisted(&mut survey).await?;
         Ok(survey)
     }
 
@@ -148,7 +141,6 @@ impl Surveyor {
         let Some(backup) = self.member.backup.clone().filter(|_| self.lineages.is_none()) else {
             return Ok(self.lineages.clone());
         };
-        sleep(self.backup_pause).await;
         let with_access = self.with_backup_access;
         let requested = self.requested_lineage;
         let timeout = self.backup_timeout;
@@ -174,21 +166,7 @@ fn has_leader_without_quorum(survey: &Survey) -> bool {
         .any(|(_, members)| !members.has_quorum(is_serving))
 }
 
-fn is_written_elsewhere(survey: &Survey) -> bool {
-    let is_writer = |cluster| {
-        survey
-            .external
-            .iter()
-            .any(|lineage| lineage.data.cluster() == Some(cluster))
-    };
-    let has_reached_all = survey.peers.keys().all(|name| survey.reports.contains_key(name));
-    let mut clusters = survey.reports.values().filter_map(|report| report.cluster());
-    has_reached_all && !clusters.any(is_writer)
-}
-
 /// A recovery is rare and can lose writes, so it waits longer for the backup than a start does.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Several default election timeouts. A leader that outlasts it has a quorum that this machine cannot reach.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
-/// Several uploads of a busy cluster. Waiting for the heartbeat of an idle one would delay a failover too much.
-const WATCH_TIME: Duration = Duration::from_secs(3);

@@ -104,8 +104,10 @@ impl HealthThreads {
         node: &super::Running<M>,
     ) -> Result<(), StartError> {
         let (own, status) = (Arc::clone(archiving), node.status.clone());
+        let stop_signal = Arc::clone(&node.stop_signal);
         self.add(config, "ship", &node.stop_signal, move |stop| {
-            own.ship(&status, stop)
+            let leave = || stop_signal.seal(Stopped::Recovered("the continuous backup".into()));
+            own.ship(&status, &leave, stop)
         })?;
         let own = Arc::clone(archiving);
         self.add(config, "times", &node.stop_signal, move |stop| {

@@ -61,12 +61,8 @@ impl<M: Machine> StopSignal<M> {
                     tracing::error!(%why, "stopping node")
                 }
                 Stopped::Removed(why) => tracing::warn!(%why, "stopping node"),
-                Stopped::Recovered(survivor) => {
-                    tracing::warn!(
-                        %survivor,
-                        "stopping node because another member bootstrapped a new cluster during quorum \
-                         loss recovery"
-                    )
+                Stopped::Recovered(evidence) => {
+                    tracing::warn!(%evidence, "stopping node because another cluster has replaced this one")
                 }
             }
             self.inbox.stop();

@@ -143,9 +143,9 @@ impl ConnectionError {
         }
     }
 
-    /// True if the peer says that it was named as the survivor of this node's cluster, and has begun a new one.
-    pub(super) fn says_recovered(&self) -> bool {
-        matches!(self, Self::Refused(refusal) if refusal.recovered)
+    /// True if the peer is a member of this cluster, and has stopped because a recovery has replaced it.
+    pub(super) fn says_replaced(&self) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.replaced)
     }
 
     /// True if the peer says that this node was a member and was removed.
@@ -323,6 +323,9 @@ impl Connection {
                     let admitted = self.check_stranger(shared.security.as_deref());
                     self.refuse_unless(admitted).await?;
                     super::relatives::handle_claim(shared, &inquiry).await;
+                    if self.certificate().is_some() {
+                        super::relatives::handle_rival(shared, &inquiry);
+                    }
                     let answer = Frame::Introduction(shared.introduce(&inquiry));
                     self.write(&answer).await?;
                 }

@@ -14,8 +14,7 @@ use super::inquiry::find_start;
 use super::links::LinkStep;
 use super::roster::Contact;
 use super::send_queue::SendQueue;
-use super::{TransportContext, sending};
-use crate::error::Stopped;
+use super::{TransportContext, relatives, sending};
 use crate::startup::Severity;
 
 /// Sends the messages in `lane` to the peer `to`, and reconnects as needed, until the task is aborted.
@@ -104,10 +103,11 @@ fn handle_failure(shared: &TransportContext, to: NodeId, contact: &Contact, erro
     if error.says_removed() {
         shared.note_removal(to);
     }
-    if error.says_recovered() && shared.admission().on_recovered() {
-        shared
-            .deliver
-            .leave(Stopped::Recovered(contact.address.as_str().into()));
+    if error.says_replaced() {
+        relatives::on_replaced(shared, format!("the member at {}", contact.address));
+    } else if error.step() == LinkStep::Rejected {
+        // The peer may run a successor, which this node should know before it helps to elect a leader.
+        shared.rejected.notify_one();
     }
 }
 

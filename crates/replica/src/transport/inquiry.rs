@@ -165,8 +165,7 @@ async fn ask_on(mut connection: Connection, address: &str) -> Result<Introductio
 pub(super) fn about(address: &str) -> Inquiry {
     Inquiry {
         address: address.to_owned(),
-        rival: None,
-        claimants: Vec::new(),
+        ..Inquiry::default()
     }
 }
 

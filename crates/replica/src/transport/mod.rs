@@ -217,6 +217,8 @@ struct TransportContext {
     start_checks: Arc<StartChecks>,
     /// Wakes the dialer of a peer that has just connected to this node.
     arrivals: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
+    /// Signals that a peer has rejected a connection.
+    rejected: Notify,
     /// The peers that came with another directory than at first. If the rest are no majority, the operator is told that
     /// this node may be the last with the data.
     lost_directories: Mutex<BTreeSet<NodeId>>,
@@ -466,6 +468,7 @@ impl Transport {
             disk: parts.disk,
             start_checks,
             arrivals: Mutex::default(),
+            rejected: Notify::new(),
             lost_directories: Mutex::default(),
         };
         let transport = Self {

@@ -126,6 +126,10 @@ pub(crate) struct Waiting {
     /// The cluster of a node that has dialed this process as a member. While such calls come, the process begins no new
     /// cluster.
     pub(crate) caller: Mutex<Option<ClusterId>>,
+    /// The address of the last node that has sent an inquiry.
+    pub(crate) last_inquirer: Mutex<Option<String>>,
+    /// The cluster of the local data, if a recovery has replaced it. Its members are told so when they connect.
+    pub(crate) replaced: Mutex<Option<ClusterId>>,
     gate: Gate,
 }
 
@@ -134,6 +138,8 @@ impl Waiting {
         Self {
             process_status: None.into(),
             caller: None.into(),
+            last_inquirer: None.into(),
+            replaced: None.into(),
             gate,
         }
     }
@@ -187,12 +193,20 @@ async fn answer_one(
             Frame::Response(process_status.ok_or(ConnectionError::Closed)?.encode())
         }
         Frame::Request(body) if body.starts_with(wire::PREFIX) => waiting.gate.answer(body, security).await,
+        Frame::Hello(hello) if Some(hello.cluster) == *waiting.replaced.lock() => Frame::Refusal(Refusal {
+            replaced: true,
+            ..Refusal::because("a recovery has replaced the cluster")
+        }),
         _ if process_status.is_none() => Frame::Refusal(Refusal::because(
             "the member is waiting to start; check its logs for the reason",
         )),
         other => {
             if let Frame::Hello(hello) = other {
                 *waiting.caller.lock() = Some(hello.cluster);
+            } else if let Frame::Inquiry(inquiry) = other
+                && !inquiry.sender.is_empty()
+            {
+                *waiting.last_inquirer.lock() = Some(inquiry.sender);
             }
             Frame::Refusal(Refusal::because(
                 "the member has no usable data and is waiting for a new member ID",

@@ -1,4 +1,4 @@
-//! Sends the inquiries from which a node's `Relatives` detects split brain and learns the cluster's ancestry.
+//! Sends the inquiries from which a node's `Relatives` finds a successor or a rival, and learns the cluster's ancestry.
 //!
 //! A healthy cluster sends none, unless a recovery has left the addresses of former members to watch.
 
@@ -9,10 +9,10 @@ use std::time::Duration;
 use quorate_node::codec::{Inquiry, Introduction};
 use quorate_node::roster::address_of;
 use quorate_node::storage::ancestry::Ancestry;
-use quorate_node::succession::{Claim, Discovery, Provenance};
+use quorate_node::succession::{Claim, Discovery, Provenance, replacement};
 use quorate_raft::{EntryId, Index, Term};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::connection::Connection;
 use super::{LinkState, LinkStep, TransportContext, inquiry};
@@ -21,9 +21,17 @@ use crate::error::Stopped;
 /// Runs until the node stops.
 pub(super) async fn watch(shared: Arc<TransportContext>) {
     let mut beat = shared.beat(ROUND);
+    let mut is_early = false;
+    let mut former_peers_due = Instant::now();
     for round in 0..u64::MAX {
-        beat.tick().await;
-        shared.admission().lone_bootstrap.end_round();
+        // A rejection starts one additional round per interval at most.
+        tokio::select! {
+            _ = beat.tick() => {
+                shared.admission().lone_bootstrap.end_round();
+                is_early = false;
+            }
+            () = shared.rejected.notified(), if !is_early && round > 0 => is_early = true,
+        }
         let members = Arc::clone(shared.roster().configuration());
         let is_delaying_election = round == 0 && shared.admission().relatives.is_checking_siblings();
         let limit = if is_delaying_election {
@@ -32,7 +40,11 @@ pub(super) async fn watch(shared: Arc<TransportContext>) {
             ANSWER_TIMEOUT
         };
         let mut asking = JoinSet::new();
-        for address in addresses_to_ask(&shared, round) {
+        let asks_former_peers = Instant::now() >= former_peers_due;
+        if asks_former_peers {
+            former_peers_due = Instant::now() + FORMER_PEERS_EVERY;
+        }
+        for address in addresses_to_ask(&shared, asks_former_peers) {
             asking.spawn(timeout(limit, ask(Arc::clone(&shared), address)));
         }
         let mut answers = Vec::from_iter(asking.join_all().await.into_iter().flatten().flatten());
@@ -48,19 +60,19 @@ pub(super) async fn watch(shared: Arc<TransportContext>) {
         match discovery {
             None => {}
             Some((_, Discovery::Ancestry(ancestry))) => save(&shared, ancestry).await,
-            Some((address, Discovery::Replaced)) => shared.deliver.leave(Stopped::Recovered(address.into())),
+            Some((address, Discovery::Replaced)) => on_replaced(&shared, format!("the member at {address}")),
         }
     }
 }
 
-fn addresses_to_ask(shared: &TransportContext, round: u64) -> BTreeSet<String> {
+fn addresses_to_ask(shared: &TransportContext, asks_former_peers: bool) -> BTreeSet<String> {
     let roster = shared.roster();
     let links = shared.links.all();
     let mut addresses = BTreeSet::from_iter(shared.requests.listed_addresses());
 
     let admission = shared.admission();
     let relatives = &admission.relatives;
-    if asks_former_peers(round) || relatives.is_checking_siblings() {
+    if asks_former_peers || relatives.is_checking_siblings() {
         addresses.extend(relatives.provenance().ancestry.peers.iter().cloned());
     }
     addresses.extend(relatives.found_rival().map(|(_, address)| address.to_owned()));
@@ -87,14 +99,13 @@ fn addresses_to_ask(shared: &TransportContext, round: u64) -> BTreeSet<String> {
     addresses
 }
 
-/// Former members are usually gone permanently, so the interval doubles up to a limit.
-fn asks_former_peers(round: u64) -> bool {
-    round.is_power_of_two() || round.is_multiple_of(MAX_FORMER_PEER_ROUNDS)
-}
-
 async fn ask(shared: Arc<TransportContext>, address: String) -> Option<(String, Provenance)> {
     let mut connection = Connection::connect(&shared, &address).await.ok()?;
-    let answer = inquiry::send(&mut connection, inquiry::about("")).await.ok()?;
+    let question = Inquiry {
+        sender: address_of(shared.roster().configuration(), shared.identity.node).unwrap_or_default(),
+        ..inquiry::about("")
+    };
+    let answer = inquiry::send(&mut connection, question).await.ok()?;
 
     let rival = shared
         .admission()
@@ -106,12 +117,33 @@ async fn ask(shared: Arc<TransportContext>, address: String) -> Option<(String, 
         let report = Inquiry {
             rival: Some(shared.identity.cluster.0),
             claimants,
+            provenance: shared.admission().relatives.provenance().encode(),
             ..inquiry::about("")
         };
         // The next round repeats the report.
         let _ = inquiry::send(&mut connection, report).await;
     }
     Some((address, provenance_of(&answer)))
+}
+
+/// Stops this node if the sender of `inquiry`, whom TLS has authenticated, runs a cluster that replaces this one.
+pub(super) fn handle_rival(shared: &TransportContext, inquiry: &Inquiry) {
+    let roster = shared.roster();
+    if shared.admission().yields_to_sender(inquiry, &roster) {
+        on_replaced(shared, "a member of the new cluster".to_owned());
+    }
+}
+
+/// Records that the cluster was replaced, and then stops this node.
+pub(super) fn on_replaced(shared: &TransportContext, evidence: String) {
+    let cluster = shared.identity.cluster;
+    let disk = Arc::clone(&shared.disk);
+    let deliver = Arc::clone(&shared.deliver);
+    tokio::task::spawn_blocking(move || {
+        // After a failure, the next node finds the same evidence.
+        let _ = replacement::record(disk.as_ref(), cluster);
+        deliver.leave(Stopped::Recovered(evidence.into()));
+    });
 }
 
 /// Returns this cluster's addresses if the node at `address` must be told that it has lost its data.
@@ -191,5 +223,5 @@ const ROUND: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Enough for a TLS handshake between distant sites. A lost machine delays the end of a recovery by this much.
 const SIBLING_TIMEOUT: Duration = Duration::from_secs(1);
-/// Limits the time for which a former member can run a rival cluster unnoticed.
-const MAX_FORMER_PEER_ROUNDS: u64 = 512;
+/// Limits the time for which former members can run the replaced cluster, if they know no address of this one.
+const FORMER_PEERS_EVERY: Duration = Duration::from_millis(2500);

@@ -97,5 +97,7 @@ pub(crate) fn inquiry() -> Frame {
         rival: None,
         claimants: Vec::new(),
         address: String::new(),
+        provenance: Vec::new(),
+        sender: String::new(),
     })
 }

@@ -1,18 +1,23 @@
-//! The revisions of a member in the recent past. They are sampled once a second, and kept in memory.
+//! The revisions of a member in the recent past. They are sampled once a second, and kept in memory. A
+//! member that starts gets the earlier ones from its peers, so they outlast a rolling restart.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use futures::future::join_all;
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use quorate::NodeId;
+use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
 use super::revision_times::{RevisionLookupError, RevisionTimes};
 use crate::keyspace::query::Query;
 use crate::node::Node;
+use crate::peer_requests;
 
-/// The recent past of a member. Its times count from the start of the member.
+/// The recent past of a member. Its times count from [`ORIGIN`] before the start of the member.
 pub(crate) struct Recorder {
     started: Instant,
     past: Mutex<Past>,
@@ -43,6 +48,7 @@ impl Recorder {
         let mut ticks = tokio::time::interval_at(self.started.into(), Duration::from_secs(1));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut raft = node.watch_raft();
+        let mut inheriting = JoinSet::new();
         loop {
             // The first look is taken as soon as there is a leader, to find a new cluster before its first write.
             let has_not_looked = self.past.lock().revisions.is_empty();
@@ -57,11 +63,34 @@ impl Recorder {
                 && let Ok(Ok(_)) =
                     tokio::time::timeout(CONFIRM_WITHIN, node.replica().read(Query::Nothing)).await
             {
-                let (now, mut past) = (self.started.elapsed(), self.past.lock());
+                let (now, mut past) = (self.now(), self.past.lock());
                 past.in_touch = Some(now);
+                if past.revisions.is_empty() {
+                    inheriting.spawn(Arc::clone(&self).inherit(Arc::clone(&node)));
+                }
                 past.revisions.note(now, node.header_now().revision);
             }
         }
+    }
+
+    /// Answers a peer that has just started, if `request` is from one.
+    pub(crate) fn answer_peer(&self, request: &[u8]) -> Option<Bytes> {
+        (request == TIMES_REQUEST).then(|| self.past.lock().revisions.encode(self.now()).into())
+    }
+
+    async fn inherit(self: Arc<Self>, node: Arc<Node>) {
+        let mut peers = node.raft().configuration.members();
+        peers.remove(&node.replica().node());
+        let inherit_from = async |peer| {
+            if let Some(response) = peer_requests::ask(&node, peer, Bytes::from_static(TIMES_REQUEST)).await {
+                self.past.lock().revisions.inherit(self.now(), &response);
+            }
+        };
+        join_all(peers.into_iter().map(inherit_from)).await;
+    }
+
+    fn now(&self) -> Duration {
+        ORIGIN + self.started.elapsed()
     }
 
     /// The metadata that answers `quorate-millis-ago`, by which `quorate ctl undo` asks for the revision of a time.
@@ -81,18 +110,18 @@ impl Recorder {
 
     /// The revision of some time ago.
     pub(super) fn revision_before(&self, ago: Duration) -> Result<i64, RevisionLookupError> {
-        self.past.lock().revisions.before(self.started.elapsed(), ago)
+        self.past.lock().revisions.before(self.now(), ago)
     }
 
     /// The age of a revision, if it is known.
     pub(super) fn age_secs(&self, revision: i64) -> Option<u64> {
-        let now = self.started.elapsed();
+        let now = self.now();
         let time = self.past.lock().revisions.time_of(now, revision)?;
         Some(now.saturating_sub(time).as_secs())
     }
 
     fn sample(&self, node: &Node) {
-        let (now, raft) = (self.started.elapsed(), node.raft());
+        let (now, raft) = (self.now(), node.raft());
         let (leader, mut past) = (raft.leader, self.past.lock());
         let leadership = (leader, raft.term.0);
         let is_news = std::mem::replace(&mut past.leadership, leadership) != leadership;
@@ -111,3 +140,8 @@ impl Recorder {
 const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
 /// A longer time between two samples means that the process was paused.
 const LONGEST_GAP: Duration = Duration::from_secs(3);
+
+const TIMES_REQUEST: &[u8] = b"revision-times";
+
+/// Longer than any peer has been running, so that inherited times are not negative.
+const ORIGIN: Duration = Duration::from_secs(100 * 365 * 86_400);

@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use prost::Message;
 use quorate_kv::Revision;
 use thiserror::Error;
 
@@ -32,7 +33,7 @@ pub(super) enum RevisionLookupError {
     Disconnected,
 }
 
-/// Revisions by the time since the start of the member.
+/// Revisions by the member's monotonic time.
 #[derive(Default)]
 pub(super) struct RevisionTimes {
     /// Oldest first, so both times and revisions ascend.
@@ -44,6 +45,17 @@ struct Span {
     first: Duration,
     last: Duration,
     revision: i64,
+}
+
+/// The spans in a response to a peer, oldest first. Ages are in milliseconds.
+#[derive(Clone, PartialEq, Message)]
+struct WireSpans {
+    #[prost(uint64, repeated, tag = "1")]
+    first_ages: Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    last_ages: Vec<u64>,
+    #[prost(int64, repeated, tag = "3")]
+    revisions: Vec<i64>,
 }
 
 impl RevisionTimes {
@@ -58,6 +70,38 @@ impl RevisionTimes {
                 self.spans.push_back(Span {
                     first: now,
                     last: now,
+                    revision,
+                });
+            }
+        }
+    }
+
+    /// Encodes the spans for a peer. Times count back from `now`, so the two members need no common clock.
+    pub(super) fn encode(&self, now: Duration) -> Vec<u8> {
+        let age = |time: Duration| u64::try_from(now.saturating_sub(time).as_millis()).unwrap_or(u64::MAX);
+        let wire = WireSpans {
+            first_ages: self.spans.iter().map(|span| age(span.first)).collect(),
+            last_ages: self.spans.iter().map(|span| age(span.last)).collect(),
+            revisions: self.spans.iter().map(|span| span.revision).collect(),
+        };
+        wire.encode_to_vec()
+    }
+
+    /// Adds those of a peer's spans that precede all known ones. The response has arrived at `now`. That dates each
+    /// revision slightly too late, like a sample does.
+    pub(super) fn inherit(&mut self, now: Duration, response: &[u8]) {
+        let wire = WireSpans::decode(response).unwrap_or_default();
+        let time = |age| now.saturating_sub(Duration::from_millis(age));
+        let ages = wire.first_ages.into_iter().zip(wire.last_ages);
+        for ((first, last), revision) in ages.zip(wire.revisions).rev() {
+            let oldest = self.spans.front();
+            let is_older =
+                oldest.is_none_or(|oldest| time(first) < oldest.first && revision <= oldest.revision);
+            if is_older && self.spans.len() < MAX_SPANS {
+                let last = oldest.map_or(time(last), |oldest| time(last).min(oldest.first));
+                self.spans.push_front(Span {
+                    first: time(first),
+                    last,
                     revision,
                 });
             }
@@ -106,6 +150,31 @@ const MAX_GAP: Duration = Duration::from_secs(2);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn restarted_member_inherits_earlier_times_from_a_peer() {
+        let seconds = Duration::from_secs;
+        let mut peer = RevisionTimes::default();
+        for second in 0..=60 {
+            peer.note(seconds(second), 10 + i64::try_from(second).unwrap() / 10);
+        }
+        let mut restarted = RevisionTimes::default();
+        restarted.note(seconds(1000), 16);
+        let before = |times: &RevisionTimes, ago| times.before(seconds(1001), seconds(ago));
+        assert!(matches!(
+            before(&restarted, 35),
+            Err(RevisionLookupError::TooOld { .. })
+        ));
+
+        restarted.inherit(seconds(1001), b"\xff");
+        restarted.inherit(seconds(1001), &peer.encode(seconds(60)));
+        assert_eq!(before(&restarted, 35), Ok(12));
+        assert_eq!(before(&restarted, 0), Ok(16));
+        assert!(matches!(
+            before(&restarted, 70),
+            Err(RevisionLookupError::TooOld { .. })
+        ));
+    }
 
     #[test]
     fn only_observed_times_have_a_revision() {

@@ -108,17 +108,10 @@ impl ArchiveRestore {
             salt = salt.with_access(&access);
         }
         let ancestry = ancestry_after(archived.state.position());
-        let restored = begin_cluster(
-            staging,
-            &self.member,
-            &salt,
-            archived.predecessor,
-            ancestry,
-            |segments| {
-                let keyspace = archived.state.store(bump, &segments, stop)?;
-                Ok(StoredKeyspace { keyspace, orphans: 0 })
-            },
-        )?;
+        let restored = begin_cluster(staging, &self.member, &salt, ancestry, |segments| {
+            let keyspace = archived.state.store(bump, &segments, stop)?;
+            Ok(StoredKeyspace { keyspace, orphans: 0 })
+        })?;
         Ok((restored, archived.origin))
     }
 

@@ -19,7 +19,6 @@ use quorate::archive::{ArchiveConfig, ArchiveError, Scratch, Watch};
 use quorate::backup::{Restoration, Staging, refuse_unless_empty};
 use quorate::machine::segments::Segments;
 use quorate::storage::ancestry::Ancestry;
-use quorate::storage::predecessor::Predecessor;
 use quorate::storage::{Beginning, OsDisk, StorageError};
 use quorate::tuning::CHUNK_BYTES;
 use quorate_backup::{
@@ -215,7 +214,7 @@ impl CheckedRestore {
 
         // The callback can only return an `io::Error`, so the typed error is kept here.
         let mut refusal = None;
-        let restored = begin_cluster(&staging, &self.member, &salt, None, self.ancestry, |segments| {
+        let restored = begin_cluster(&staging, &self.member, &salt, self.ancestry, |segments| {
             let imported = import::store(backup, self.keys, self.bump, Storage::new(segments), stop);
             let mut imported =
                 imported.map_err(|error| io::Error::other(refusal.insert(error).to_string()))?;
@@ -235,7 +234,6 @@ impl CheckedRestore {
 pub(crate) fn recover(
     state: OfflineState,
     member: &ServerConfig,
-    predecessor: Option<Predecessor>,
     revision_floor: u64,
 ) -> Result<(), RestoreError> {
     let ancestry = ancestry_after(state.position());
@@ -247,7 +245,7 @@ pub(crate) fn recover(
     };
     let salt = Salt::of_state([0; 2], &state, bump);
 
-    begin_cluster(&staging, member, &salt, predecessor, ancestry, |segments| {
+    begin_cluster(&staging, member, &salt, ancestry, |segments| {
         let keyspace = state.store(bump, &segments, &AtomicBool::new(false))?;
         Ok(StoredKeyspace { keyspace, orphans: 0 })
     })?;
@@ -293,7 +291,6 @@ fn begin_cluster(
     staging: &Staging,
     member: &ServerConfig,
     salt: &Salt,
-    predecessor: Option<Predecessor>,
     ancestry: Ancestry,
     fill: impl FnOnce(Segments) -> io::Result<StoredKeyspace>,
 ) -> Result<Restored, RestoreError> {
@@ -302,7 +299,6 @@ fn begin_cluster(
     let salt = salt.to_file();
     let restoration = Restoration {
         beginning: Beginning::restored(Some(Memory::of(&member.limits).segment_options())),
-        predecessor,
         ancestry,
         files: &[(salt::FILE, &salt[..])],
     };

@@ -35,6 +35,7 @@ pub(super) struct Folders {
     pub(super) log: u64,
     pub(super) segments: u64,
     pub(super) snapshots: u64,
+    pub(super) set_aside: u64,
     pub(super) other: u64,
 }
 
@@ -215,6 +216,7 @@ impl Worker {
             } += bytes_of(path);
         }
         folders.other += contents.other.iter().map(|path| bytes_of(path)).sum::<u64>();
+        folders.set_aside = bytes_of(Path::new(quorate::storage::identity::SET_ASIDE));
         self.measured = Some((Instant::now(), folders));
         folders
     }

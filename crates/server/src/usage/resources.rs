@@ -48,6 +48,7 @@ pub(super) async fn report(node: &Node) -> (Value, Value) {
             ("dead", "compacted data not yet reclaimed", dead),
             ("log", "WAL, including preallocated space", folders.log),
             ("snapshots", "snapshots", folders.snapshots),
+            ("setAside", "old data in set-aside", folders.set_aside),
             ("other", "reserved space and other files", folders.other),
         ];
         let used: u64 = disk.iter().map(|(_, _, bytes)| bytes).sum();

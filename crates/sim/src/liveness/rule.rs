@@ -73,7 +73,7 @@ pub enum ServiceRule {
     /// G17: a recovery loses no acknowledged write that a reachable source has, unless the operator has chosen that.
     RecoveryKeepsWrites,
     /// G18: two clusters serve only if a recovery could not reach a member, and the planner then reports split brain.
-    SplitBrainIsReported,
+    OneClusterIsLive,
     /// G19: the survey from which a recovery is planned or refused changes no file.
     RefusalsChangeNothing,
     /// G20: once faults end, repeating the recovery brings all members into one cluster, if any data is left.
@@ -147,7 +147,7 @@ const NAMES: [(ServiceRule, &str); 37] = [
         ServiceRule::RecoveryKeepsWrites,
         "G17 a recovery keeps reachable writes",
     ),
-    (ServiceRule::SplitBrainIsReported, "G18 no hidden split brain"),
+    (ServiceRule::OneClusterIsLive, "G18 one live cluster"),
     (
         ServiceRule::RefusalsChangeNothing,
         "G19 a refusal changes nothing",
@@ -166,7 +166,7 @@ const OF_SAFETY: [(ServiceRule, Invariant); 10] = [
     (ServiceRule::EmptyMembersAreRefused, Invariant::SilentLoss),
     (ServiceRule::BackupIsHeeded, Invariant::SilentLoss),
     (ServiceRule::RecoveryKeepsWrites, Invariant::SilentLoss),
-    (ServiceRule::SplitBrainIsReported, Invariant::ElectionSafety),
+    (ServiceRule::OneClusterIsLive, Invariant::ElectionSafety),
     (ServiceRule::OneCluster, Invariant::ElectionSafety),
     (ServiceRule::NeverEmpty, Invariant::SilentLoss),
     (ServiceRule::WritesAreKept, Invariant::StateMachineSafety),

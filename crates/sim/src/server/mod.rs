@@ -183,6 +183,9 @@ impl Server {
         if machine.keyspace.is_none() || self.capacity < u64::MAX {
             allowance.retained_bytes = profile.segment_bytes;
         }
+        if profile.is_space_scarce {
+            allowance.scarce_below = u64::MAX;
+        }
         let settings = Settings {
             directory: format!("the disk of {}", self.id),
             core: self.config(profile),

@@ -207,6 +207,7 @@ fn node_profile(rng: &mut Rng) -> NodeProfile {
         },
         snapshot_every: *rng.pick(&[8, 25, 10_000]),
         segment_bytes: 16 << 10,
+        is_space_scarce: false,
         chunk_bytes: *rng.pick(&[200, 64 << 10]),
         sessions: SessionLimits::default(),
         apply: Duration::from_millis(*rng.pick(&[1, 20])),

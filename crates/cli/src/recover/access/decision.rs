@@ -126,7 +126,8 @@ pub(super) fn succeeds(later: &Source, earlier: &Source) -> bool {
         .is_some_and(|log| later.data.ancestry.accounts_for(log.cluster, log.last))
 }
 
-/// True if each of two related sources may have changes that the other lacks, as after a split brain or in a drill.
+/// True if each of two related sources may have changes that the other lacks, as after a split brain or in a staging
+/// copy.
 pub(super) fn have_diverged(one: &Source, other: &Source) -> bool {
     let Some((cluster, other_cluster)) = one.data.cluster().zip(other.data.cluster()) else {
         return false;

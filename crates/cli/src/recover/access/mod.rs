@@ -302,10 +302,7 @@ fn candidates(chosen: &Source, plan: &Plan, survey: &Survey) -> Vec<Source> {
         } else {
             source.id != chosen.id || plan.intent.is_point_in_time()
         };
-        may_be_newer
-            && source.data.is_restorable()
-            && !is_given_up(source, survey)
-            && !source.may_be_drill_of(chosen)
+        may_be_newer && source.data.is_restorable() && !is_given_up(source, survey)
     });
     sources.sort_by_key(|source| {
         (

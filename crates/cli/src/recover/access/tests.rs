@@ -56,9 +56,9 @@ fn snapshot_of_staging_does_not_replace_the_certificates_of_production() {
 }
 
 #[test]
-fn repeated_drill_learns_of_a_revocation_in_production() {
-    let drill = restored_from(&file(1, "a", 5, &["a", "b"]), member(2, "a", 5, &["a", "b"]));
-    assert_eq!(certificates(&file(1, "a", 6, &["a"]), &[drill]), ["a"]);
+fn repeated_staging_copy_learns_of_a_revocation_in_production() {
+    let staging_copy = restored_from(&file(1, "a", 5, &["a", "b"]), member(2, "a", 5, &["a", "b"]));
+    assert_eq!(certificates(&file(1, "a", 6, &["a"]), &[staging_copy]), ["a"]);
 }
 
 #[test]

@@ -79,9 +79,11 @@ pub struct Refusal {
     /// True if the dialer's directory is an older copy, or has lost the end of its log. The dialer then stops.
     #[prost(bool, tag = "3")]
     pub outdated: bool,
-    /// True if a person has declared the dialer's cluster lost, and the refusing node's cluster has replaced it.
-    #[prost(bool, tag = "4")]
-    pub recovered: bool,
+    // Release 0.2.3 sends tag 4.
+    /// True if the refusing process is a member of the dialer's cluster, and has stopped because a recovery has
+    /// replaced it.
+    #[prost(bool, tag = "5")]
+    pub replaced: bool,
 }
 
 impl Refusal {
@@ -107,6 +109,12 @@ pub struct Inquiry {
     /// Peer addresses of the `rival` cluster, if it knows the receiver as a member that must have lost its data.
     #[prost(string, repeated, tag = "5")]
     pub claimants: Vec<String>,
+    /// The encoded provenance of the `rival` cluster, from which the receiver learns whether it was replaced.
+    #[prost(bytes = "vec", tag = "6")]
+    pub provenance: Vec<u8>,
+    /// The dialer's recorded peer address, if it runs a node. A process that waits to join may know no other.
+    #[prost(string, tag = "7")]
+    pub sender: String,
 }
 
 /// The answer to an [`Inquiry`].

@@ -51,6 +51,7 @@ fn a_report_is_written_as_in_the_golden_file_and_read_with_fields_of_a_newer_rel
 fn disk_space_and_backup_settings_are_written_as_in_the_golden_file() {
     let report = Report {
         disk_space: Some(DiskSpace {
+            set_aside_bytes: 0,
             free_bytes: 5,
             total_bytes: 6,
             data_bytes: Some(7),

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_raft::Configuration;
-use quorate_wal::{Disk, Folder, OpenMode};
+use quorate_wal::{Disk, Folder};
 
 use super::PriorData;
 use crate::codec::frame::ClusterId;
@@ -202,12 +202,7 @@ impl Directory {
 
     /// Returns the size of a file or a directory tree.
     pub(crate) fn bytes_of(&self, path: &Path) -> u64 {
-        // Listing fails for a regular file.
-        if let Ok(names) = self.disk.list(path) {
-            return names.iter().map(|name| self.bytes_of(&path.join(name))).sum();
-        }
-        let file = self.disk.open(path, OpenMode::Read);
-        file.and_then(|file| file.len()).unwrap_or(0)
+        crate::storage::layout::tree_bytes(self.disk.as_ref(), path)
     }
 
     /// Returns the directories of earlier member IDs, oldest first.
@@ -291,7 +286,7 @@ const METADATA_BYTES: u64 = 1 << 20;
 
 #[cfg(test)]
 mod tests {
-    use quorate_wal::MemDisk;
+    use quorate_wal::{MemDisk, OpenMode};
 
     use super::*;
 

@@ -67,7 +67,7 @@ impl Joiner {
         let initial_data = match self.backup {
             Backup::Absent => InitialData::Empty,
             Backup::Restorable => InitialData::Backup,
-            Backup::Unknown(_) | Backup::RestoreDisabled | Backup::Leased(_) => {
+            Backup::Unknown(_) | Backup::RestoreDisabled | Backup::InUse(_) => {
                 unreachable!("bootstrap would ignore a backup")
             }
         };

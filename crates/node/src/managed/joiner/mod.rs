@@ -45,7 +45,9 @@ pub struct Joiner {
     agreement: Option<Agreement>,
     /// The cluster of the last node that connected to this process and expected a member.
     expected_by: Option<ClusterId>,
-    /// The number of rounds since that connection, or since this joiner was created.
+    /// The address of the last node that has sent an inquiry.
+    last_inquirer: Option<String>,
+    /// The number of rounds since the connection from `expected_by`, or since this joiner was created.
     quiet_rounds: u32,
 }
 
@@ -58,8 +60,8 @@ pub enum Backup {
     Unknown(String),
     /// A backup exists, and automatic restore is disabled.
     RestoreDisabled,
-    /// A backup exists, and is watched for this long to find out whether its cluster is still running.
-    Leased(Duration),
+    /// A backup exists, and this cluster has objected to an automatic restore.
+    InUse(ClusterId),
     /// A backup exists, and automatic restore is enabled.
     Restorable,
 }
@@ -135,6 +137,7 @@ impl Joiner {
             backup: Backup::Absent,
             agreement: None,
             expected_by: None,
+            last_inquirer: None,
             quiet_rounds: 0,
         }
     }
@@ -152,6 +155,12 @@ impl Joiner {
     pub fn on_peer_connection(&mut self, cluster: ClusterId) {
         self.expected_by = Some(cluster);
         self.quiet_rounds = 0;
+    }
+
+    /// Records that the node at `address` has sent an inquiry, as it does to the addresses in its members file. If all
+    /// members are being replaced, no listed one can report that the leader has added this joiner.
+    pub fn on_inquiry(&mut self, address: String) {
+        self.last_inquirer = Some(address);
     }
 
     /// Records the latest state of the backup. If a backup is configured, call this before any other method. The
@@ -174,10 +183,16 @@ impl Joiner {
     #[must_use]
     pub fn addresses_to_poll(&self, wanted: &Wanted) -> Vec<String> {
         // A sole member polls its own address, because no peer could notice a second process with its name.
-        if let [sole_member] = wanted.members() {
-            return vec![sole_member.address.clone()];
-        }
-        wanted.others(&self.name)
+        let mut addresses = match wanted.members() {
+            [sole_member] => vec![sole_member.address.clone()],
+            _ => wanted.others(&self.name),
+        };
+        addresses.extend(
+            self.last_inquirer
+                .clone()
+                .filter(|address| wanted.at_address(address).is_none()),
+        );
+        addresses
     }
 
     /// Ends a round.
@@ -288,8 +303,7 @@ impl Joiner {
             Backup::Unknown(reason) => Err(Wait::ForBackup(reason.clone())),
             // A restore loses the writes that were not backed up, so the operator has to allow it.
             Backup::RestoreDisabled => Err(Wait::ForPermission),
-            // A cluster that was restored now could not record itself in the backup before it accepts writes.
-            Backup::Leased(wait) => Err(Wait::ForLease(*wait)),
+            Backup::InUse(owner) => Err(Wait::OwnerRunning(*owner)),
             // Some member is configured to join an existing cluster, or sees a backup that this one does not.
             Backup::Absent if !declared.is_empty() => Err(Wait::Declared(declared)),
             // `Declared` does not block a restore: every joiner that sees the backup reports it. Joiners that disagree

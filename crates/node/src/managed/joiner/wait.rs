@@ -8,7 +8,6 @@
 //! that needs an operator must say what is wrong.
 
 use std::fmt;
-use std::time::Duration;
 
 use crate::codec::frame::ClusterId;
 use crate::health::RUN_RECOVERY;
@@ -40,8 +39,8 @@ pub enum Wait {
     ForBackup(String),
     /// No member has data, and a backup exists. A restore can lose recent writes, and has not been enabled.
     ForPermission,
-    /// No member has data. The backup is watched for this long before it is restored.
-    ForLease(Duration),
+    /// No member has data, and this cluster was running when an automatic restore claimed its backup.
+    OwnerRunning(ClusterId),
     /// The named member restores the backup. A second restore would create a second cluster.
     ForRestore(String),
     /// These members have a different members file, and would start with a different Raft configuration.
@@ -64,8 +63,8 @@ impl fmt::Display for Wait {
             Self::Expected(cluster) => write!(
                 f,
                 "refusing to bootstrap a new cluster: no member in the members file has data, but existing \
-                 cluster {cluster} expects a member at this peer address; add that cluster's members to \
-                 the members file, or stop that cluster"
+                 cluster {cluster} expects a member at this peer address; give its members the same \
+                 members file, add them to this one, or stop that cluster"
             ),
             Self::ForLeader => f.write_str(NOT_ADDED),
             Self::Foreign(cluster) => write!(
@@ -108,11 +107,11 @@ impl fmt::Display for Wait {
                 "no member has data; refusing to bootstrap an empty cluster while the backup location is \
                  unreadable: {reason}"
             ),
-            Self::ForLease(wait) => write!(
+            Self::OwnerRunning(owner) => write!(
                 f,
-                "no member has data; the backup will be restored after watching it for about {} s, to find out \
-                 whether the original cluster is still running. If a data volume is not mounted, mount it now",
-                wait.as_secs()
+                "no member has data; refusing to restore the backup, because cluster {owner} was still writing to it. \
+                 If these members replace that cluster, stop it and {RUN_RECOVERY}. To make a copy of it, give these \
+                 members their own backup location, and pass the original one to `quorate recover --source`"
             ),
             Self::ForPermission => write_restore_disabled(f),
             Self::ForRestore(name) => write!(f, "no member has data, so member {name:?} {RESTORING}"),

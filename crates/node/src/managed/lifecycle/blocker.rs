@@ -6,8 +6,6 @@
 //! - No message advises deleting a data directory, because it may hold the only copy of acknowledged writes.
 
 use super::{Lifecycle, State};
-use crate::codec::frame::ClusterId;
-use crate::health::RUN_RECOVERY;
 use crate::managed::{PriorData, Wait};
 use crate::startup::Conflict;
 use crate::storage::StorageError;
@@ -17,8 +15,6 @@ use crate::storage::StorageError;
 pub enum Blocker<'a> {
     /// The data is corrupt, and the disk has no space to move it to the `set-aside` subdirectory.
     DiskSpace(&'a StorageError),
-    /// The peer at this address belongs to a cluster that has replaced this one.
-    Recovered(ClusterId, &'a str),
     /// The data is intact, but another cluster competes with it.
     Contested(&'a Conflict),
     /// An operator's restore into the data directory is running or was interrupted, so the files are incomplete.
@@ -37,19 +33,13 @@ impl Lifecycle {
     /// Returns the reason why no node can start, or `None` if no reason is known.
     #[must_use]
     pub fn blocker(&self) -> Option<Blocker<'_>> {
-        // A process in any of the next three states is not joining, and would otherwise report no reason.
+        // A process in either of the next two states is not joining, and would otherwise report no reason.
         if let State::AwaitingSpace { error, .. } = &self.state {
             return Some(Blocker::DiskSpace(error));
         }
 
         if let State::Contested(contested) = &self.state {
             return contested.startup.conflict().map(Blocker::Contested);
-        }
-
-        if let State::Refused(plan) = &self.state
-            && let Some(address) = self.refused_by(plan.cluster)
-        {
-            return Some(Blocker::Recovered(plan.cluster, address));
         }
 
         // Joining is suspended during a restore, so the last reason for not joining would be stale.
@@ -67,12 +57,6 @@ impl Lifecycle {
         let name = &self.name;
         Some(match self.blocker()? {
             Blocker::DiskSpace(error) => format!("member {name:?} is waiting for disk space: {error}"),
-            Blocker::Recovered(cluster, address) => format!(
-                "member {name:?} is waiting because cluster {cluster} was recovered as a new cluster from \
-                 the surviving member at {address}. Each cluster may have acknowledged writes that the \
-                 other lacks, so do not delete any data directory. To choose which cluster to keep, \
-                 {RUN_RECOVERY}"
-            ),
             Blocker::Contested(conflict) => {
                 format!("member {name:?} is not serving: {}", conflict.with_advice())
             }

@@ -5,22 +5,16 @@
 //!
 //! Nothing here moves or deletes data.
 
-use std::time::Duration;
-
 use super::{Inputs, Lifecycle, Next, State};
 use crate::codec::frame::ClusterId;
 use crate::managed::Answers;
-use crate::startup::{
-    BackupQuestion, Conflict, Decision, IdOrigin, Ids, PeerAnswer, Round, StartPlan, Startup, is_undecided,
-};
+use crate::startup::{Conflict, Decision, Ids, PeerAnswer, Round, StartPlan, Startup, is_undecided};
 use crate::storage::StorageError;
 
 /// The state of a process whose data may be contested.
 pub(super) struct Contested {
     cluster: ClusterId,
     pub(super) startup: Startup,
-    /// The time of the last read of the backup, or of the first round.
-    checked_at: Option<Duration>,
 }
 
 impl Lifecycle {
@@ -35,24 +29,21 @@ impl Lifecycle {
             startup.on_backup(question.ask(read_backup));
         }
         if let Ok(Some(Decision::Start(plan))) = startup.decide(&Round::default()) {
-            return Ok(self.open_unless_recovered(plan));
+            return Ok(Some(Next::Open(plan)));
         }
-        self.state = State::Contested(Box::new(Contested {
-            cluster,
-            startup,
-            checked_at: None,
-        }));
+        self.state = State::Contested(Box::new(Contested { cluster, startup }));
         Ok(None)
     }
 
-    /// Returns `None` and begins to wait if a peer has replaced the cluster in a recovery. The node could otherwise
-    /// give the old cluster a quorum next to the new one.
-    fn open_unless_recovered(&mut self, plan: StartPlan) -> Option<Next> {
-        if self.refused_by(plan.cluster).is_some() {
-            self.state = State::Refused(Box::new(plan));
+    /// Returns the cluster of the local data, if the process waits because a recovery has replaced that cluster. The
+    /// caller tells the cluster's other members when they connect.
+    #[must_use]
+    pub fn replaced_cluster(&self) -> Option<ClusterId> {
+        let State::Contested(contested) = &self.state else {
             return None;
-        }
-        Some(Next::Open(plan))
+        };
+        let is_replaced = matches!(contested.startup.conflict(), Some(Conflict::Replaced(_)));
+        is_replaced.then_some(contested.cluster)
     }
 
     /// True if the directory still belongs to the member in `plan`. The caller checks this just before it executes
@@ -98,26 +89,9 @@ impl Lifecycle {
         };
         if let Ok(Some(Decision::Start(plan))) = contested.startup.decide(&round) {
             self.directory.mark_decided(cluster)?;
-            return Ok(self.open_unless_recovered(plan));
+            return Ok(Some(Next::Open(plan)));
         }
 
-        // An operator may have deleted the newer lineage. A failed read does not show that. An automatic restore is
-        // also recorded in this cluster's own lineage, so that wait ends only with an empty or new backup location.
-        let checked_at = contested.checked_at.get_or_insert(inputs.now);
-        let is_recheck_due = inputs.now >= *checked_at + BACKUP_RECHECK_INTERVAL;
-        if is_recheck_due
-            && let Some(Conflict::Succeeded(_)) = contested.startup.conflict()
-            && let Some(read_backup) = &self.backup_reader
-        {
-            *checked_at = inputs.now;
-            let evidence = BackupQuestion::about(disk, cluster, IdOrigin::Random).try_ask(read_backup);
-            if evidence.is_ok_and(|evidence| !evidence.has_successor()) {
-                return Ok(Some(Next::Retry));
-            }
-        }
         Ok(None)
     }
 }
-
-/// How often a backup that blocks this member is read again. This is longer than a read may take.
-const BACKUP_RECHECK_INTERVAL: Duration = Duration::from_secs(20);

@@ -26,7 +26,6 @@
 mod blocker;
 mod contested;
 mod late_mount;
-mod refusal;
 mod rejoin;
 mod running;
 mod waiting;
@@ -40,7 +39,6 @@ use quorate_raft::{Index, NodeId};
 pub use self::blocker::Blocker;
 use self::contested::Contested;
 use self::late_mount::Hidden;
-use self::refusal::Refusal;
 use self::rejoin::Destination;
 use self::running::Running;
 pub use self::running::{Actions, Stop};
@@ -49,7 +47,7 @@ use super::{Answers, Assignment, Backup, Directory, PriorData, Wanted};
 use crate::codec::frame::ClusterId;
 use crate::source::Data;
 use crate::startup::{BackupReader, StartPlan};
-use crate::storage::ancestry::Ancestry;
+use crate::storage::ancestry::{Ancestry, Attempt};
 use crate::storage::{Damage, Remedy, StorageError, identity};
 
 /// Decides when a process in a managed cluster starts, stops and replaces its node.
@@ -60,12 +58,12 @@ pub struct Lifecycle {
     unusable: Option<UnusableData>,
     /// Set if a disaster recovery has chosen the cluster that this process joins.
     destination: Option<Destination>,
-    /// Set when a refusal stops the node, and cleared whenever a node starts.
-    refusal: Option<Refusal>,
     /// The directory of the last node, if a volume was mounted over it and its data has not been examined yet.
     hidden: Option<Hidden>,
     /// True if this process has seen `directory` without any data.
     was_found_empty: bool,
+    /// The cluster that has objected to an automatic restore by this process.
+    backup_owner: Option<ClusterId>,
     /// The newest local data, once a wait has needed to read it.
     local_data: Option<Data>,
     /// `None` without a continuous backup.
@@ -86,8 +84,6 @@ enum UnusableData {
 enum State {
     /// No node is running, and no round is needed.
     Stopped,
-    /// The data may start with this plan, but a peer of a cluster that has replaced it has refused this member.
-    Refused(Box<StartPlan>),
     /// The process has usable data, but another cluster may compete with it.
     Contested(Box<Contested>),
     /// The data is corrupt, and the disk has no space to set it aside. The process waits for free space, or for a peer
@@ -142,7 +138,7 @@ pub enum Next {
     Bootstrap(Assignment),
     /// Start a new member of an existing cluster in the empty directory.
     Join(Assignment),
-    /// Build a single-member cluster in [`Directory::NEW_DATA`] from the continuous backup.
+    /// Claim the backup location, and build a single-member cluster from it in [`Directory::NEW_DATA`].
     Restore,
     /// Call [`Lifecycle::start`] again.
     Retry,
@@ -157,9 +153,9 @@ impl Lifecycle {
             directory: Arc::new(directory),
             unusable: None,
             destination: None,
-            refusal: None,
             hidden: None,
             was_found_empty: false,
+            backup_owner: None,
             local_data: None,
             backup_reader: None,
             state: State::Stopped,
@@ -250,19 +246,44 @@ impl Lifecycle {
         }
     }
 
-    /// Returns the ID and the first revision of the restored cluster, if [`Self::end_restore`] would install it. The
-    /// caller records them in the backup first, so that members that restart on late volumes learn of that cluster.
+    /// Marks the result of a restore as the cluster of a recovery, if [`Self::end_restore`] would install it. Returns
+    /// its ID and first revision, with which the caller completes the takeover of the backup location before the
+    /// installation.
     ///
     /// # Errors
     /// Fails if the disk fails.
-    pub fn restored_cluster(&self, answers: &Answers) -> Result<Option<(ClusterId, u64)>, StorageError> {
+    pub fn adopt_restored(
+        &self,
+        wanted: &Wanted,
+        answers: &Answers,
+    ) -> Result<Option<(ClusterId, u64)>, StorageError> {
         let is_restoring = matches!(self.state, State::Restoring);
         if !is_restoring || !self.may_install(answers) {
             return Ok(None);
         }
         let data = self.directory.subdirectory(Path::new(Directory::NEW_DATA));
-        let revision = Ancestry::read(data.as_ref())?.first_revision;
-        Ok(identity::owner(data.as_ref()).map(|owner| (owner.cluster, revision)))
+        let Some(owner) = identity::owner(data.as_ref()) else {
+            return Ok(None);
+        };
+        let mut ancestry = Ancestry::read(data.as_ref())?;
+        // The cluster ID is random, and no member was fenced.
+        ancestry.recovery = Some(Attempt {
+            number: 0,
+            nonce: owner.cluster.0,
+        });
+        ancestry.peers = wanted
+            .members()
+            .iter()
+            .map(|listed| listed.address.clone())
+            .collect();
+        ancestry.write(data.as_ref())?;
+        Ok(Some((owner.cluster, ancestry.first_revision)))
+    }
+
+    /// Records that `owner` has objected to a restore. The process does not try again, because sooner or later a
+    /// healthy owner would miss the chance to object.
+    pub fn on_objection(&mut self, owner: ClusterId) {
+        self.backup_owner = Some(owner);
     }
 
     /// Ends a restore. If the caller has built the new data (`is_made`), and fresh answers from the
@@ -319,10 +340,11 @@ impl Lifecycle {
         self.unusable.is_none() && self.directory.has_data() && !self.directory.is_being_restored()
     }
 
-    /// Returns the address of the peer that has refused this member's data of `cluster`, if one has.
-    fn refused_by(&self, cluster: ClusterId) -> Option<&str> {
-        let refusal = self.refusal.as_ref()?;
-        (refusal.old_cluster == cluster).then_some(refusal.peer_address.as_str())
+    fn backup_state(&self, inputs: &Inputs) -> Backup {
+        match (&inputs.backup, self.backup_owner) {
+            (Backup::Restorable, Some(owner)) => Backup::InUse(owner),
+            (backup, _) => backup.clone(),
+        }
     }
 
     fn begin_restore(&mut self) -> Result<(), StorageError> {

@@ -62,7 +62,6 @@ impl Lifecycle {
     pub fn reset(&mut self) {
         self.unusable = None;
         self.destination = None;
-        self.refusal = None;
         self.state = State::Stopped;
     }
 

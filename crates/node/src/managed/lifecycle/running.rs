@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use quorate_raft::{Index, Status, Target};
 
-use super::refusal::Refusal;
 use super::{Assigned, Lifecycle, State, UnusableData};
 use crate::codec::frame::ClusterId;
 use crate::health::Finding;
@@ -26,7 +25,6 @@ use crate::storage::{ProgressFile, StorageError};
 
 /// The state that belongs to one run of a node.
 pub(super) struct Running {
-    cluster: ClusterId,
     reconciler: Reconciler,
     progress: ProgressFile,
     old_data: OldData,
@@ -37,8 +35,8 @@ pub(super) struct Running {
 pub enum Stop {
     /// The node was stopped because of [`Actions::stop`], or the cluster has removed it.
     Removed,
-    /// The peer at this address has refused the node's connection, because it has recovered the cluster.
-    Recovered(String),
+    /// A recovery has replaced the cluster.
+    Replaced,
     /// The state machine's embedded store is corrupt.
     Corrupt,
     /// The node has failed, or its data directory was found to be an outdated copy.
@@ -85,14 +83,11 @@ impl Lifecycle {
         };
 
         self.state = State::Running(Box::new(Running {
-            cluster,
             reconciler: Reconciler::new(&self.name, cluster, election_timeout).joined_at(assigned.joined_at),
             progress,
             old_data: OldData::new(Arc::clone(&self.directory), cluster, least_free)
                 .with_superseded(assigned.superseded),
         }));
-        // A refusal concerned the previous data, and must not stop the new node.
-        self.refusal = None;
         self.destination = None;
 
         // A joining node knows its peers only from memory until it receives a configuration. If it restarts before
@@ -192,13 +187,8 @@ impl Lifecycle {
         let State::Running(running) = &self.state else {
             return false;
         };
-        // The data may have writes that the new cluster lacks, so it stays usable while the process waits. The recorded
-        // refusal keeps the next start from running the node again.
-        if let Stop::Recovered(peer_address) = stop {
-            self.refusal = Some(Refusal {
-                old_cluster: running.cluster,
-                peer_address,
-            });
+        // The data may have writes that the new cluster lacks, so the next start keeps it and waits.
+        if stop == Stop::Replaced {
             return true;
         }
         // The operator has removed this member from the file, so no leader would add it again.

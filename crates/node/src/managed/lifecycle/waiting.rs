@@ -2,12 +2,11 @@
 //!
 //! In each *round*, the caller requests the status of the processes at the addresses from
 //! [`Lifecycle::addresses_to_poll`], and passes the answers to [`Lifecycle::decide`]. The process waits for one of
-//! four things:
+//! three things:
 //!
 //! - An [`Assignment`]: a configuration that includes its new member ID. The [`Joiner`] decides when it has one.
 //! - The end of a conflict between its data and another cluster (see [`super::contested`]).
 //! - Disk space to *set aside* corrupt data, which means moving it to the `set-aside` subdirectory.
-//! - The end of a [refusal](super::refusal) by a cluster that has replaced its own.
 //!
 //! `Lifecycle::unusable` records, in memory only, why the current data must not be used: during a wait, either it is
 //! `Corrupt`, or its member ID was given up (`Outdated`).
@@ -27,7 +26,6 @@ use super::{Assigned, Inputs, Lifecycle, Next, State, UnusableData};
 use crate::codec::frame::ClusterId;
 use crate::managed::old_data::superseded;
 use crate::managed::{Answers, Assignment, JoinDecision, Joiner, PriorData, ProcessStatus, Wait, Wanted};
-use crate::startup::StartPlan;
 use crate::storage::StorageError;
 use crate::succession::Provenance;
 
@@ -52,20 +50,13 @@ impl Lifecycle {
             self.read_local_data();
             self.start_joiner(found, inputs);
         }
+        let backup = self.backup_state(inputs);
         if let State::Joining(joining) = &mut self.state {
-            joining.joiner.set_backup(inputs.backup.clone());
+            joining.joiner.set_backup(backup);
             return joining.joiner.addresses_to_poll(&inputs.wanted);
         }
 
-        let mut addresses = inputs.wanted.others(&self.name);
-        // A peer that refused this member's connection may not be in its file, but only its answer can lift the
-        // refusal. The second condition only avoids a duplicate request.
-        if let Some(refusal) = &self.refusal
-            && !addresses.contains(&refusal.peer_address)
-        {
-            addresses.push(refusal.peer_address.clone());
-        }
-        addresses
+        inputs.wanted.others(&self.name)
     }
 
     /// Returns the status to report while no node is running. Returns `None` unless the process is ready to join,
@@ -91,15 +82,20 @@ impl Lifecycle {
         }
     }
 
+    /// Records that the node at `address` has sent an inquiry while no node is running here.
+    pub fn on_inquiry(&mut self, address: String) {
+        if let State::Joining(joining) = &mut self.state {
+            joining.joiner.on_inquiry(address);
+        }
+    }
+
     /// Ends a round in which no node is running. Returns `None` if another round must follow.
     ///
     /// # Errors
     /// See [`Self::start`].
     pub fn decide(&mut self, inputs: &Inputs, answers: &Answers) -> Result<Option<Next>, StorageError> {
-        let may_have_missed_recovery = matches!(
-            self.state,
-            State::Refused(_) | State::Contested(_) | State::Joining(_)
-        );
+        let answers = &answers.without_foreign_nodes(&inputs.wanted);
+        let may_have_missed_recovery = matches!(self.state, State::Contested(_) | State::Joining(_));
         if may_have_missed_recovery && self.follow_successor(answers) {
             return Ok(Some(Next::Retry));
         }
@@ -115,7 +111,6 @@ impl Lifecycle {
                 let since = *since.get_or_insert(inputs.now);
                 Ok(self.decide_awaiting_space(since, inputs.now))
             }
-            State::Refused(ref plan) => Ok(self.decide_refused(StartPlan::clone(plan), answers)),
             State::Joining(_) => self.decide_joining(inputs, answers),
             // The state changed during the round, for example because a volume was mounted.
             State::Stopped
@@ -133,14 +128,6 @@ impl Lifecycle {
         }
         // Retrying without enough space would return to this state and reset the timer above.
         self.directory.check_move_fits().is_ok().then_some(Next::Retry)
-    }
-
-    fn decide_refused(&mut self, plan: StartPlan, answers: &Answers) -> Option<Next> {
-        // Otherwise the member would wait until it is restarted, even though the new cluster is gone.
-        self.refusal.take_if(|refusal| refusal.is_obsolete(answers));
-        self.refused_by(plan.cluster)
-            .is_none()
-            .then_some(Next::Open(plan))
     }
 
     fn decide_joining(&mut self, inputs: &Inputs, answers: &Answers) -> Result<Option<Next>, StorageError> {
@@ -253,7 +240,7 @@ impl Lifecycle {
             Some(destination) => Joiner::for_cluster(&self.name, inputs.fresh_id, destination.cluster),
             None => Joiner::new(&self.name, inputs.fresh_id, prior_data),
         };
-        joiner.set_backup(inputs.backup.clone());
+        joiner.set_backup(self.backup_state(inputs));
         self.state = State::Joining(Box::new(Joining {
             joiner,
             found,

@@ -2,54 +2,37 @@
 
 use super::late_mount::open_storage;
 use super::*;
-use crate::source::{Data, LogSummary, Source, SourceId};
-use crate::startup::{BackupFailure, Hold, Start, StartPlan};
-use crate::storage::ancestry::Ancestry;
+use crate::startup::{BackupAnswer, BackupFailure, Hold, Start, StartPlan};
 
 const CLUSTER: ClusterId = ClusterId(8);
 
-fn set_backup(process: &mut Lifecycle, result: Result<Vec<Source>, BackupFailure>) {
+fn set_backup(process: &mut Lifecycle, result: Result<BackupAnswer, BackupFailure>) {
     process.set_backup_reader(Box::new(move |_| result.clone()));
 }
 
 #[test]
-fn member_starts_once_the_backup_no_longer_shows_a_successor() {
-    let wanted: Arc<Wanted> = Arc::new("a=h:1".parse().unwrap());
+fn member_that_has_read_its_replacement_stays_stopped_without_the_backup() {
     let disk = MemDisk::new();
     drop(open_storage(&disk, CLUSTER));
-    let mut process = Lifecycle::new("a", directory(&disk));
-    let data = Data {
-        log: Some(LogSummary {
-            cluster: ClusterId(9),
-            ..LogSummary::default()
-        }),
-        ancestry: Ancestry::default().of_successor(CLUSTER, EntryId::ZERO),
-        ..Data::default()
+    let inputs = Inputs {
+        wanted: Arc::new("a=h:1".parse().unwrap()),
+        now: Duration::ZERO,
+        fresh_id: NodeId(7),
+        backup: Backup::Absent,
+        expects_cluster: false,
     };
-    let lineages = vec![Source {
-        id: SourceId::Backup(Some(2)),
-        data,
-    }];
-    set_backup(&mut process, Ok(lineages.clone()));
-    assert_eq!(process.start().unwrap(), None);
-
-    for (second, backup, expected) in [
-        (0, Ok(lineages.clone()), None),
-        (60, Ok(lineages), None),
-        (120, Err(BackupFailure::Unavailable), None),
-        (180, Ok(Vec::new()), Some(Next::Retry)),
+    for backup in [
+        Ok(BackupAnswer::Replaced),
+        Err(BackupFailure::Unavailable),
+        Ok(BackupAnswer::Nothing),
     ] {
+        let mut process = Lifecycle::new("a", directory(&disk));
         set_backup(&mut process, backup);
-        let inputs = Inputs {
-            wanted: Arc::clone(&wanted),
-            now: Duration::from_secs(second),
-            fresh_id: NodeId(7),
-            backup: Backup::Absent,
-            expects_cluster: false,
-        };
-        assert_eq!(process.decide(&inputs, &Answers::default()).unwrap(), expected);
+        assert_eq!(process.start().unwrap(), None);
+        assert_eq!(process.decide(&inputs, &Answers::default()).unwrap(), None);
+        assert_eq!(process.replaced_cluster(), Some(CLUSTER));
+        disk.crash_choosing(&mut |_| 0);
     }
-    assert!(matches!(process.start().unwrap(), Some(Next::Open(_))));
 }
 
 #[test]
@@ -69,17 +52,7 @@ fn member_behind_the_backup_starts_with_a_hold() {
     let disk = MemDisk::new();
     drop(open_storage(&disk, CLUSTER));
     let mut process = Lifecycle::new("b", directory(&disk));
-    let log = LogSummary {
-        cluster: CLUSTER,
-        committed: Index(5),
-        ..LogSummary::default()
-    };
-    let data = Data {
-        log: Some(log),
-        ..Data::default()
-    };
-    let id = SourceId::Backup(Some(1));
-    set_backup(&mut process, Ok(vec![Source { id, data }]));
+    set_backup(&mut process, Ok(BackupAnswer::Committed(Index(5))));
     assert_eq!(process.start().unwrap(), open);
 }
 

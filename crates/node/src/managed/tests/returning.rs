@@ -67,10 +67,10 @@ fn member_stops_waiting_for_a_lost_successor_once_its_own_cluster_has_a_leader()
             .map(|(address, peer)| ((*address).to_owned(), peer.clone()));
         process.decide(&inputs, &Answers::from_iter(answers)).unwrap()
     };
-    // A member of the successor has refused this one, so it asks its peers before it starts a node.
     let progress = open_storage(&disk, OLD).progress_file();
     process.on_started((OLD, &status()), progress, Duration::from_secs(1), 0);
-    assert!(process.on_stopped(Stop::Recovered("h:2".to_owned()), &wanted));
+    crate::succession::replacement::record(&disk, OLD).unwrap();
+    assert!(process.on_stopped(Stop::Replaced, &wanted));
     assert_eq!(process.start().unwrap(), None);
     assert_eq!(round(&mut process, &[("h:2", new.clone())]), Some(Next::Retry));
     assert_eq!(process.start().unwrap(), None);
@@ -81,7 +81,10 @@ fn member_stops_waiting_for_a_lost_successor_once_its_own_cluster_has_a_leader()
 
     let without_successor = [("h:2", old("b")), ("h:3", old("c"))];
     assert_eq!(round(&mut process, &without_successor), Some(Next::Retry));
-    assert!(matches!(process.start().unwrap(), Some(Next::Open(_))));
+    assert_eq!(process.start().unwrap(), None);
+    // It can now tell the members of its own cluster that they were replaced.
+    assert_eq!(round(&mut process, &without_successor), None);
+    assert_eq!(process.replaced_cluster(), Some(OLD));
 
     // An operator's choice stays in effect.
     process.rejoin(NEW, None);

@@ -189,6 +189,20 @@ impl History {
         })
     }
 
+    /// True if a member runs this history, and stops the members of `other` when it meets them.
+    pub(super) fn replaces(&self, other: &Self, survey: &Survey) -> bool {
+        let memberships = other
+            .sources
+            .iter()
+            .filter_map(|source| source.data.membership.as_ref());
+        let ancestry = self.ancestry();
+        let is_covered = memberships
+            .into_iter()
+            .any(|(_, members)| ancestry.covers(members));
+        let may_run = self.members().next().is_some() || survey.peers.len() > survey.reports.len();
+        may_run && is_covered && ancestry.replaces(other.cluster)
+    }
+
     /// True if the cluster was restored, but has not appended any entry since.
     pub(super) fn is_unused(&self) -> bool {
         self.sources
@@ -273,7 +287,7 @@ impl History {
         if is_stray_restore && other.is_serving(survey) && !self.was_restored_from_beyond(other) {
             return true;
         }
-        // A restore that no member has may be a drill, or may have been rolled back.
+        // A restore that no member has may be a copy, or may have been rolled back.
         let is_external = other
             .sources
             .iter()

@@ -20,6 +20,7 @@ use quorate_raft::NodeId;
 
 use self::histories::History;
 use super::{Action, Activity, Intent, MemberReport, Plan, PlanError, Slot, Source, SourceId, Survey};
+use crate::codec::frame::ClusterId;
 
 /// Plans the recovery that fulfills `intent`. This is a pure function, so calling it changes nothing.
 ///
@@ -98,6 +99,17 @@ impl Plan {
         }
         fulfill(&survey, &self.intent, Some(&self.action))
     }
+
+    /// A plan that changes no member.
+    fn continuing(cluster: ClusterId) -> Self {
+        Self {
+            intent: Intent::Repair,
+            action: Action::Continue(cluster),
+            rejoining: BTreeSet::new(),
+            resuming: BTreeSet::new(),
+            losses: Vec::new(),
+        }
+    }
 }
 
 fn repair(survey: &Survey, histories: &[History]) -> Result<Plan, PlanError> {
@@ -162,8 +174,15 @@ fn keep(
     let is_paused = confirmed == Some(&Action::Continue(history.cluster))
         && check_earlier_builders(survey).is_ok()
         && can_elect_leader(survey, history);
-    if (history.is_serving(survey) || is_paused) && !would_go_back {
-        return continue_with(survey, history, BTreeSet::new()).ok_or(PlanError::Healthy);
+    // Any member of a successor would stop this cluster when it returns.
+    let has_successor =
+        survey.is_replaced(history.cluster) || histories.iter().any(|other| other.replaces(history, survey));
+    if (history.is_serving(survey) || is_paused) && !would_go_back && !has_successor {
+        let lacks_backup = survey.other_backup_owner(history.cluster).is_some();
+        let takeover_only = lacks_backup.then(|| Plan::continuing(history.cluster));
+        return continue_with(survey, history, BTreeSet::new())
+            .or(takeover_only)
+            .ok_or(PlanError::Healthy);
     }
     rebuild::plan(survey, &history.newest())
 }
@@ -181,24 +200,15 @@ fn point_in_time(survey: &Survey, histories: &[History]) -> Result<Plan, PlanErr
             ]));
         }
     }
-    rebuild::plan(survey, &[lineage_to_restore(survey, backup)?])
-}
-
-/// Returns the requested lineage if the survey describes it, and otherwise the `newest` one.
-fn lineage_to_restore<'a>(survey: &'a Survey, newest: &'a Source) -> Result<&'a Source, PlanError> {
-    let mut lineages = survey
+    let is_requested = |source: &&Source| {
+        survey.requested_lineage.is_some() && source.id == SourceId::Backup(survey.requested_lineage)
+    };
+    let requested = survey
         .external
         .iter()
-        .filter(|source| matches!(source.id, SourceId::Backup(Some(_))) && source.data.is_restorable());
-    if survey.requested_lineage.is_some() {
-        let requested = lineages.find(|source| source.id == SourceId::Backup(survey.requested_lineage));
-        return Ok(requested.unwrap_or(newest));
-    }
-    // The same time or revision may exist in both, and the credentials of a drill must not enter the original.
-    match lineages.find(|original| newest.may_be_drill_of(original)) {
-        Some(original) => Err(PlanError::SplitBrain(vec![original.clone(), newest.clone()])),
-        None => Ok(newest),
-    }
+        .filter(is_requested)
+        .find(|source| source.data.is_restorable());
+    rebuild::plan(survey, &[requested.unwrap_or(backup)])
 }
 
 fn replace(survey: &Survey, history: &History, name: &str) -> Result<Plan, PlanError> {
@@ -265,11 +275,10 @@ fn continue_with(survey: &Survey, history: &History, mut rejoining: BTreeSet<Str
 
     let has_work = !rejoining.is_empty() || !resuming.is_empty();
     has_work.then_some(Plan {
-        intent: Intent::Repair,
-        action: Action::Continue(history.cluster),
         rejoining,
         resuming,
         losses,
+        ..Plan::continuing(history.cluster)
     })
 }
 
@@ -296,6 +305,17 @@ fn needs_to_rejoin(report: &MemberReport, history: &History) -> bool {
 /// True if a reachable member could win an election among the reachable members (paper §5.4.1), and has every entry
 /// that is known to be committed. The latter fails if a quorum was restored from old copies.
 fn can_elect_leader(survey: &Survey, history: &History) -> bool {
+    if survey.is_replaced(history.cluster) {
+        return false;
+    }
+    // A member does not campaign while it lacks uploaded entries, even if those cannot be restored.
+    let uploads = survey
+        .own_lineages()
+        .filter_map(|source| source.data.upload.as_ref());
+    let uploaded = uploads
+        .filter(|upload| upload.cluster == history.cluster)
+        .map(|upload| upload.last)
+        .min();
     let usable = Vec::from_iter(
         history
             .members()
@@ -318,7 +338,8 @@ fn can_elect_leader(survey: &Survey, history: &History) -> bool {
             .sources
             .iter()
             .filter_map(|source| source.data.log.as_ref());
-        let is_complete = other_logs.all(|other| log.covers(other, other.committed));
+        let is_complete =
+            other_logs.all(|other| log.covers(other, other.committed)) && Some(log.last.index) >= uploaded;
         let may_lead = members.is_voter(*node) && !candidate.is_witness();
         may_lead && is_complete && members.has_quorum(grants_vote)
     })

@@ -4,7 +4,6 @@ use quorate_raft::MemberKind;
 
 use super::{histories, sites};
 use crate::codec::Release;
-use crate::codec::frame::ClusterId;
 use crate::recovery::Slot;
 use crate::recovery::{Action, Intent, Plan, PlanError, Rebuild, Source, SourceId, Survey};
 use crate::storage::ancestry::Ancestry;
@@ -22,6 +21,9 @@ pub(super) fn plan(survey: &Survey, candidates: &[&Source]) -> Result<Plan, Plan
         }
     }
     survey.check_missing_members()?;
+    if !survey.running_elsewhere.is_empty() {
+        return Err(PlanError::RunningElsewhere(survey.running_elsewhere.clone()));
+    }
 
     let sources = survey.sources();
     let active_site = sites::active_site(survey, candidates.first().ok_or(PlanError::NoSource)?, &sources);
@@ -65,7 +67,6 @@ pub(super) fn plan(survey: &Survey, candidates: &[&Source]) -> Result<Plan, Plan
             .map(|source| source.data.known_revision())
             .max()
             .unwrap_or(0),
-        predecessor: predecessor(survey, source),
         site,
         is_failover: site != active_site,
     };
@@ -78,33 +79,6 @@ pub(super) fn plan(survey: &Survey, candidates: &[&Source]) -> Result<Plan, Plan
             .iter()
             .filter_map(|other| histories::loss(source, other))
             .collect(),
-    })
-}
-
-/// Names the cluster that wrote to the members' backup location, unless the restore's own record is more precise.
-fn predecessor(survey: &Survey, chosen: &Source) -> Option<ClusterId> {
-    let is_lineage = |source: &&Source| matches!(source.id, SourceId::Backup(_));
-    let lineages = survey.external.iter().filter(is_lineage);
-    // The numbered lineages are then from another location.
-    if let Some(own) = lineages
-        .clone()
-        .find(|source| source.id == SourceId::Backup(None))
-    {
-        return own.data.cluster();
-    }
-
-    // A lineage without a full backup names no cluster, and is assumed to belong to the other sources' cluster.
-    let writer = lineages
-        .max_by_key(|source| &source.id)
-        .and_then(|newest| newest.data.cluster());
-    if !is_lineage(&chosen) {
-        return writer.or(chosen.data.cluster());
-    }
-    // The restore has recorded where the backup ended, so any later chunk makes the new cluster a copy. That record is
-    // replaced only if the members themselves can extend the backup until they are fenced.
-    let mut clusters = survey.reports.values().filter_map(|report| report.cluster());
-    clusters.find(|cluster| {
-        writer.is_none_or(|writer| writer == *cluster) || chosen.data.cluster() == Some(*cluster)
     })
 }
 
@@ -165,5 +139,21 @@ fn ancestry(survey: &Survey, sources: &[Source]) -> Ancestry {
         }
     }
     ancestry.peers = survey.peers.values().map(|peer| peer.address.clone()).collect();
+    // An unmanaged cluster lets each of these addresses join, so it must not record further ones.
+    if survey.reports.values().all(|report| report.is_managed) {
+        ancestry.peers.extend(earlier_addresses(survey));
+    }
     ancestry
+}
+
+/// Returns the addresses at which the members' own clusters have run. Other sources may be from a cluster that this one
+/// only copies, and must not stop.
+fn earlier_addresses(survey: &Survey) -> Vec<String> {
+    let on_members = survey.reports.values().filter_map(|report| report.current());
+    let mut addresses = Vec::new();
+    for data in on_members.chain(survey.own_lineages().map(|source| &source.data)) {
+        addresses.extend(data.ancestry.peers.iter().cloned());
+        addresses.extend(data.voter_addresses());
+    }
+    addresses
 }

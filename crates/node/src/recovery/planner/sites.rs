@@ -41,7 +41,7 @@ pub(super) fn switchover(survey: &Survey, history: &History, name: &str) -> Resu
 pub(super) fn active_site(survey: &Survey, chosen: &Source, sources: &[Source]) -> Site {
     // Restoring an earlier lineage must not undo a failover that has happened since.
     let is_lineage = matches!(chosen.id, SourceId::Backup(_));
-    let newest_lineage = latest_backup(survey).filter(|newest| is_lineage && !newest.may_be_drill_of(chosen));
+    let newest_lineage = latest_backup(survey).filter(|_| is_lineage);
     let cluster = newest_lineage.unwrap_or(chosen).data.cluster();
     let latest = sources
         .iter()

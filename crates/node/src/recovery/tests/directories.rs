@@ -222,7 +222,7 @@ fn building(disk: &MemDisk) -> (Participant, Build) {
         input: BuildInput::Own(Slot::Current),
         ancestry: Ancestry::default().of_successor(OLD, entry(3, 2)),
         highest_revision: 0,
-        predecessor: Some(OLD),
+        pending_takeover: None,
     };
     let mut builder = participant(disk);
     builder.on_instruction(fence(1, "a")).unwrap();

@@ -4,6 +4,7 @@ mod coordinator;
 mod directories;
 mod planner;
 mod refusals;
+mod takeover;
 
 use quorate_raft::{Configuration, EntryId, Index, MemberKind, NodeId, Term};
 
@@ -79,28 +80,6 @@ fn former_member_may_instruct_only_a_member_that_is_alone() {
     assert_eq!(report.address_of_sender(&survey.peers, "b", "e:1"), Some("b:1"));
     report.peers.retain(|name, _| name == "a");
     assert_eq!(report.address_of_sender(&[].into(), "e", "e:1"), Some("e:1"));
-}
-
-#[test]
-fn backup_that_advances_without_a_reachable_writer_reveals_a_partition() {
-    let before = survey("a 11|, backup 1|");
-    for (reports, is_partition) in [
-        ("a 11|, backup 1|", false),
-        ("a 11|, backup 11|", false),
-        ("a 11|, backup 111|", true),
-        ("a 11|, backup 1| heartbeat", true),
-        ("a 11| serving, backup 111|", false),
-        ("a 11|, b, c, d, e, backup 111|", false),
-    ] {
-        let mut now = survey(reports);
-        assert_eq!(
-            now.check_backup_since(&before).is_err(),
-            is_partition,
-            "{reports}"
-        );
-        now.abandoned = NAMES.map(str::to_owned).into();
-        assert_eq!(now.check_backup_since(&before), Ok(()));
-    }
 }
 
 fn check_format<T: PartialEq + std::fmt::Debug>(
@@ -184,7 +163,6 @@ fn apply_word(report: &mut MemberReport, word: &str) {
         "disputed" => data(report).is_disputed = true,
         "restored" => data(report).ancestry.recovery = None,
         "unused" => data(report).ancestry.first_entry = data(report).last().unwrap(),
-        "heartbeat" => data(report).current_at = Some(std::time::Duration::from_secs(1)),
         "nameless" => data(report).log = None,
         "compacted" => data(report).log.as_mut().unwrap().term_starts.clear(),
         "foreign" => data(report).log.as_mut().unwrap().cluster = ClusterId(99),

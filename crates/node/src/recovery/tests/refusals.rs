@@ -72,16 +72,9 @@ fn member_that_has_missed_a_later_attempt_does_not_ask_for_a_second_rollback() {
 }
 
 #[test]
-fn rollback_after_a_takeover_by_a_possible_drill_needs_a_lineage() {
+fn rollback_into_a_replaced_lineage_lists_the_successor_as_a_loss() {
     let mut survey = survey("a, b, c, backup 111|, backup 12| new");
-    let drill = &mut survey.external[1];
-    drill.id = SourceId::Backup(Some(2));
-    drill.data.ancestry.ancestors.insert(OLD, entry(0, 0));
-    assert!(matches!(
-        plan(&survey, &rollback()),
-        Err(PlanError::SplitBrain(_))
-    ));
-
+    survey.external[1].id = SourceId::Backup(Some(2));
     survey.requested_lineage = Some(1);
     let plan = plan(&survey, &rollback()).unwrap();
     assert_eq!(plan.rebuild().unwrap().source.id, SourceId::Backup(Some(1)));

@@ -126,8 +126,9 @@ struct WireBuild {
     ancestry: String,
     #[prost(uint64, tag = "4")]
     highest_revision: u64,
-    #[prost(fixed64, optional, tag = "5")]
-    predecessor: Option<u64>,
+    // Release 0.2.3 sends tag 5.
+    #[prost(fixed32, optional, tag = "6")]
+    pending_takeover: Option<u32>,
 }
 
 impl WireBuild {
@@ -140,7 +141,7 @@ impl WireBuild {
             },
             ancestry: build.ancestry.format(),
             highest_revision: build.highest_revision,
-            predecessor: build.predecessor.map(|cluster| cluster.0),
+            pending_takeover: build.pending_takeover,
         }
     }
 
@@ -155,7 +156,7 @@ impl WireBuild {
             },
             ancestry: ancestry(&self.ancestry)?,
             highest_revision: self.highest_revision,
-            predecessor: self.predecessor.map(ClusterId),
+            pending_takeover: self.pending_takeover,
         })
     }
 }

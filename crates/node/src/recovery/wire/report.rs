@@ -150,6 +150,8 @@ struct WireData {
     revision: Option<u64>,
     #[prost(uint64, tag = "9")]
     required_bytes: u64,
+    #[prost(bool, tag = "10")]
+    is_replaced: bool,
 }
 
 impl WireData {
@@ -168,6 +170,7 @@ impl WireData {
                 .as_ref()
                 .map(|(_, members)| Box::new(members.into())),
             is_disputed: data.is_disputed,
+            is_replaced: data.is_replaced,
             revision: data.revision,
             required_bytes: data.required_bytes,
         }
@@ -184,10 +187,11 @@ impl WireData {
             condition: variant_of(&CONDITIONS, self.condition)?,
             membership: self.node.map(NodeId).zip(members),
             is_disputed: self.is_disputed,
+            is_replaced: self.is_replaced,
             revision: self.revision,
             required_bytes: self.required_bytes,
             current_at: None,
-            directories: Vec::new(),
+            upload: None,
         };
         Ok((self.set_aside.map_or(Slot::Current, Slot::SetAside), data))
     }

@@ -1,7 +1,7 @@
 use quorate_raft::{EntryId, Index, Term};
 
 use super::*;
-use crate::golden::check_golden;
+use crate::golden::{check_golden, read_golden};
 use crate::recovery::{Activity, Build, BuildInput, Condition, Data, Fence, LogSummary, Peer, Slot};
 use crate::storage::ancestry::Attempt;
 
@@ -28,7 +28,8 @@ fn report() -> MemberReport {
         revision: Some(12),
         required_bytes: 4096,
         current_at: None,
-        directories: Vec::new(),
+        is_replaced: false,
+        upload: None,
     };
     let peer = Peer {
         address: "b:2380".into(),
@@ -75,7 +76,7 @@ fn build_from(input: BuildInput) -> Response {
         input,
         ancestry: Ancestry::default(),
         highest_revision: 12,
-        predecessor: Some(CLUSTER),
+        pending_takeover: None,
     };
     order(Instruction::Build(Box::new(build)))
 }
@@ -126,8 +127,34 @@ fn responses_keep_their_encoding() {
         Response::Admitted(Box::new(members())),
         order(Instruction::Probe),
     ];
+    // This file is from release 0.2.3, whose builds have a field that is no longer sent.
+    let golden = read_golden("recovery_responses.hex");
+    assert_eq!(golden.len(), responses.len());
+    for (response, bytes) in responses.into_iter().zip(golden) {
+        let encoded = response.encode();
+        assert!(encoded == bytes || matches!(response, Response::Order(_, Instruction::Build(_), _)));
+        assert_eq!(Response::decode(&encoded).as_ref(), Ok(&response));
+        assert_eq!(Response::decode(&bytes), Ok(response));
+    }
+}
+
+#[test]
+fn replacements_and_pending_takeovers_keep_their_encoding() {
+    let mut report = report();
+    report.data.get_mut(&Slot::Current).unwrap().is_replaced = true;
+    let build = Build {
+        attempt: ATTEMPT,
+        input: BuildInput::Prepared,
+        ancestry: Ancestry::default(),
+        highest_revision: 12,
+        pending_takeover: Some(0x1234),
+    };
+    let responses = [
+        Response::Report(Box::new(report)),
+        order(Instruction::Build(Box::new(build))),
+    ];
     check_golden(
-        "recovery_responses.hex",
+        "recovery_takeover.hex",
         &responses.each_ref().map(Response::encode),
     );
     for response in responses {

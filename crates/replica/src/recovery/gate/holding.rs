@@ -125,10 +125,8 @@ impl Gate {
                 }
                 Duty::Build(build) => {
                     let prepare = |job: BuildJob| {
-                        // The participant records the predecessor when it installs the result.
                         let origin = Origin::OldData {
                             from: job.from,
-                            predecessor: None,
                             revision_floor: job.highest_revision,
                             context: job.context,
                         };

@@ -120,7 +120,7 @@ impl Deployment {
     pub(crate) fn restore(&self, from: &Path, into: &Path) {
         if self.is_server() {
             let member = self.server_config(0).new_cluster_in(into).unwrap();
-            return quorate_server::rebuild(from, &member, None, 0, &AccessRule::restored()).unwrap();
+            return quorate_server::rebuild(from, &member, 0, &AccessRule::restored()).unwrap();
         }
         let file = self.path("restored.backup");
         let config = self.library_config(0);

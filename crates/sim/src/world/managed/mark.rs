@@ -50,7 +50,12 @@ marks! {
     HalfFull "half-full" "A damaged directory left little room on its disk.";
     RoomMade "room-made" "Old data was deleted early, because two other voters had it.";
     RepairedFromOldData "repaired-from-old-data" "A member got a snapshot that lacked records, and took them from its old data.";
-    SurvivorMet "survivor-met" "A member without a leader stopped, because a survivor of its cluster refused it.";
+    SurvivorMet "survivor-met" "A member stopped, because it met a cluster that replaces its own.";
+    ReplacementRead "replacement-read" "A member stopped, because it found a takeover in the backup.";
+    ReplacementRelayed "replacement-relayed" "A member stopped, because another member of its cluster had.";
+    OwnerObjected "owner-objected" "A running cluster objected to the takeover of its backup location.";
+    PredecessorExpired "predecessor-expired" "A cluster deleted an expired object of a cluster that it has replaced.";
+    AllReplaced "all-replaced" "The operator replaced all members in one edit.";
     RecoveryDropped "recovery-dropped" "A restore failed, or its result was not used.";
     BackupUnread "backup-unread" "Empty processes waited because the backup could not be read.";
     BackupKept "backup-kept" "Empty processes waited because the backup had data that they must not restore.";

@@ -68,6 +68,13 @@ pub(crate) fn manage(profile: &mut Profile, (seed, scenario): (u64, Scenario), o
         profile.losses = Losses::Tolerable;
         profile.client.think = Duration::from_secs(1);
     }
+    if has_scarce_space(seed, scenario) {
+        // The log must fill files, which a member with little space deletes early.
+        profile.node.is_space_scarce = true;
+        profile.node.segment_bytes = 8 << 10;
+        profile.client.think = Duration::from_millis(100);
+        profile.strike_every *= 4;
+    }
     if scenario == Scenario::Recovery {
         configure_disasters(profile, options);
     } else if has_records(seed) {
@@ -162,6 +169,16 @@ pub(crate) fn has_records(seed: u64) -> bool {
 /// True for the runs in which the volumes of all or most members are rolled back together.
 pub(super) fn has_rollbacks(seed: u64, scenario: Scenario) -> bool {
     scenario == Scenario::Backup && seed % 8 == 5 && !has_records(seed)
+}
+
+/// True for the runs in which all members are low on disk space.
+fn has_scarce_space(seed: u64, scenario: Scenario) -> bool {
+    scenario == Scenario::Backup && seed % 16 == 3 && !has_records(seed)
+}
+
+/// True for the runs that have enough spare machines to replace all members at once.
+pub(super) fn has_moves(seed: u64, scenario: Scenario) -> bool {
+    scenario != Scenario::Recovery && seed % 5 == 1
 }
 
 /// True for the runs in which leadership keeps moving during a replacement.

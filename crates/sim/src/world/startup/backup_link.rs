@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use quorate_archive::{Archive, ArchiveError};
-use quorate_node::recovery::Source;
-use quorate_node::startup::{BackupCheck, BackupFailure, BackupReader};
+use quorate_node::codec::Incarnation;
+use quorate_node::codec::frame::ClusterId;
+use quorate_node::startup::{BackupAnswer, BackupCheck, BackupFailure, BackupReader};
+use quorate_raft::EntryId;
 use quorate_raft::NodeId;
 use quorate_wal::locks::Mutex;
 
@@ -23,8 +25,31 @@ pub(in crate::world) enum BackupView {
     Unreachable,
     /// The objects that production's archiver has written.
     Bucket(Archive),
-    /// The lineages of a backup that is simulated without an object store.
-    Lineages(Vec<Source>),
+    /// A backup that is simulated without an object store, if there is one yet.
+    Summary(Option<BackupSummary>),
+}
+
+/// The last upload to a backup that is simulated without an object store.
+#[derive(Clone, Debug)]
+pub(in crate::world) struct BackupSummary {
+    pub(in crate::world) cluster: ClusterId,
+    pub(in crate::world) last: EntryId,
+    /// The data directories that its writer knew.
+    pub(in crate::world) directories: Vec<Incarnation>,
+}
+
+impl BackupSummary {
+    fn answer(&self, check: &BackupCheck) -> BackupAnswer {
+        let BackupCheck::Start(claimant) = check else {
+            return BackupAnswer::Exists;
+        };
+        let is_related = |known: &Vec<Incarnation>| self.directories.iter().any(|id| known.contains(id));
+        if claimant.cluster == self.cluster && claimant.directories.as_ref().is_none_or(is_related) {
+            BackupAnswer::Committed(self.last.index)
+        } else {
+            BackupAnswer::Nothing
+        }
+    }
 }
 
 impl BackupLink {
@@ -36,8 +61,10 @@ impl BackupLink {
         let view = Arc::clone(&self.0);
         Box::new(move |check| match &*view.lock() {
             BackupView::Unreachable => Err(BackupFailure::Unavailable),
-            BackupView::Bucket(archive) => read_bucket(archive, check).map_err(|error| classify(&error)),
-            BackupView::Lineages(lineages) => Ok(lineages.clone()),
+            BackupView::Bucket(archive) => archive.answer(check).map_err(|error| classify(&error)),
+            BackupView::Summary(summary) => Ok(summary
+                .as_ref()
+                .map_or(BackupAnswer::Nothing, |it| it.answer(check))),
         })
     }
 }
@@ -53,16 +80,6 @@ pub(in crate::world) fn is_key_error(error: &ArchiveError) -> bool {
         error,
         ArchiveError::WrongKey | ArchiveError::NeedsKey | ArchiveError::NotEncrypted
     )
-}
-
-/// Makes the same calls as the library's reader, without its timeouts.
-fn read_bucket(archive: &Archive, check: BackupCheck) -> Result<Vec<Source>, ArchiveError> {
-    if let BackupCheck::Start(cluster, last) = check
-        && archive.ends_within(cluster, last)?
-    {
-        return Ok(Vec::new());
-    }
-    archive.sources()
 }
 
 /// Keys are never rotated, so a key that does not fit is always that of another cluster.

@@ -2,7 +2,7 @@
 //!
 //! The facts come from the simulator's own records, and not from the answers that the member has received.
 
-use quorate_node::recovery::Source;
+use super::backup_link::BackupSummary;
 use quorate_node::startup::Conflict;
 use quorate_node::storage::identity;
 use quorate_raft::{Index, NodeId};
@@ -35,20 +35,19 @@ impl Facts {
         env: &Environment,
         cluster: &Cluster,
         node: NodeId,
-        backup: Option<&Source>,
+        backup: Option<&BackupSummary>,
     ) -> Self {
         let can_read_backup = can_reach_backup(env, node);
         let backup = backup.filter(|_| can_read_backup);
         let owner = identity::owner(&cluster.server(node).disk);
         let is_own =
-            |source: &&Source| owner.is_some_and(|it| source.data.directories.contains(&it.incarnation));
-        let log = backup.filter(is_own).and_then(|source| source.data.log.as_ref());
+            |summary: &&BackupSummary| owner.is_some_and(|it| summary.directories.contains(&it.incarnation));
         Self {
             node,
             is_empty: owner.is_none(),
             can_read_backup,
             has_backup: backup.is_some(),
-            backed_up: log.map(|log| log.committed),
+            backed_up: backup.filter(is_own).map(|summary| summary.last.index),
             remembered_by: None,
             has_peer_with_entries: false,
             has_peer_with_leader: false,

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::backup_link::BackupSummary;
 use quorate_node::codec::{Inquiry, Introduction};
-use quorate_node::recovery::{Data, LogSummary, Source, SourceId};
 use quorate_node::roster::Roster;
 use quorate_node::startup::{
     BackupQuestion, Configured, Conflict, Decision, Ids, PeerAnswer, Round, Start, StartPlan, Startup,
@@ -34,7 +34,7 @@ pub(in crate::world) struct UnmanagedStarts {
     /// The number of attempts so far.
     count: u64,
     /// The only lineage, once a leader has written it.
-    backup: Option<Source>,
+    backup: Option<BackupSummary>,
 }
 
 /// One process, from its launch until its decision.
@@ -182,27 +182,22 @@ impl UnmanagedStarts {
     pub(in crate::world) fn back_up(&mut self, cluster: &Cluster) {
         let Some(status) = cluster.leader() else { return };
         let server = cluster.server(status.id);
-        let saved = self.backup.as_ref().and_then(|source| source.data.log.as_ref());
+        let saved = self.backup.as_ref();
         let process = server.process.as_ref().expect("it leads");
         let last = process.apply.applier.applied();
-        if last.index <= saved.map(|log| log.committed).unwrap_or_default() {
+        if last.index <= saved.map(|summary| summary.last.index).unwrap_or_default() {
             return;
         }
 
-        let mut data = Data::default();
-        data.log = Some(LogSummary {
-            cluster: server.owner.0,
-            last,
-            committed: last.index,
-            term_starts: Vec::new(),
-        });
         let known = &process.admission.known;
         let peers = known.nodes().into_iter();
-        data.directories = Vec::from_iter(peers.filter_map(|peer| known.incarnation_of(peer)));
-        data.directories
-            .extend(identity::owner(&server.disk).map(|owner| owner.incarnation));
-        let id = SourceId::Backup(Some(1));
-        self.backup = Some(Source { id, data });
+        let mut directories = Vec::from_iter(peers.filter_map(|peer| known.incarnation_of(peer)));
+        directories.extend(identity::owner(&server.disk).map(|owner| owner.incarnation));
+        self.backup = Some(BackupSummary {
+            cluster: server.owner.0,
+            last,
+            directories,
+        });
     }
 
     pub(in crate::world) fn is_backed_up(&self) -> bool {
@@ -247,10 +242,10 @@ impl Attempt {
         StartupEvent::Evidence(node, self.number, evidence).after(env, delay);
     }
 
-    fn read_backup(&mut self, backup: Option<&Source>) {
+    fn read_backup(&mut self, backup: Option<&BackupSummary>) {
         let link = BackupLink::default();
         if self.can_read_backup {
-            link.set(BackupView::Lineages(Vec::from_iter(backup.cloned())));
+            link.set(BackupView::Summary(backup.cloned()));
         }
         let question = self.question.take().expect("a read was scheduled");
         self.startup.on_backup(question.ask(&link.reader()));
@@ -295,8 +290,7 @@ fn introduce(cluster: &mut Cluster, peer: NodeId, address: &str) -> Introduction
     process.admission.note_status(&status);
     let inquiry = Inquiry {
         address: address.to_owned(),
-        rival: None,
-        claimants: Vec::new(),
+        ..Inquiry::default()
     };
     let roster = Roster::new(peer, status.configuration, &BTreeMap::new());
     process.admission.introduce(&inquiry, &roster)

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::{Blocker, Wait};
+use quorate_node::startup::Conflict;
 use quorate_raft::{EntryId, MemberKind, RoleKind, Status};
 
 use super::{Admin, Askers};
@@ -130,7 +131,8 @@ impl Admin {
         (has_logged && !is_rash).then_some(host)
     }
 
-    /// Lists the members of a cluster again if the list leads to none of them: joiners ask only listed addresses.
+    /// Lists the members of a cluster again if the list leads to none of them, and they cannot move because they have
+    /// lost their quorum.
     pub(in crate::world::managed) fn take_back_list(
         &mut self,
         env: &mut Environment,
@@ -151,7 +153,9 @@ impl Admin {
                     .node(host)
                     .is_some_and(|it| members.is_member(it.view().id))
         };
-        if self.listed_hosts(hosts).any(is_member) {
+        let can_move = intact
+            .is_some_and(|intact| hosts.can_go_on(env, cluster, intact, |host| cluster.node(host).is_some()));
+        if can_move || self.listed_hosts(hosts).any(is_member) {
             return false;
         }
         let listed = &mut self.listed;
@@ -190,7 +194,10 @@ impl Admin {
         let reports = |host: usize| {
             let peers = hosts.peers(host);
             peers.is_some_and(|it| it.reports_other_cluster)
-                || matches!(hosts.blocker(host), Some(Blocker::Recovered(..)))
+                || matches!(
+                    hosts.blocker(host),
+                    Some(Blocker::Contested(Conflict::Replaced(_)))
+                )
         };
         let is_other = |host: &usize| {
             let newest = hosts.host(*host).volume.all().next_back();

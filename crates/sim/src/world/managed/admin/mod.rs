@@ -12,8 +12,10 @@ use std::time::Duration;
 
 use quorate_node::managed::Wanted;
 
+use super::HealingMark;
 use super::backup::ContinuousBackup;
 use super::hosts::Hosts;
+use super::profile::has_moves;
 use super::recovery::FIRST_STANDBY;
 use super::{Event, letter, name_in};
 use crate::rng::{Chance, Rng};
@@ -59,10 +61,12 @@ impl Admin {
     pub(super) fn draw_setup(&mut self, env: &Environment, injector: &mut FaultInjector, nodes: usize) {
         let rng = injector.rng();
         let has_disasters = env.scenario() == Scenario::Recovery;
+        let moves = has_moves(env.seed(), env.scenario()) && nodes <= 3;
+        let names = nodes.max(if moves { 6 } else { 5 });
         *self = Self {
-            names: nodes.max(5),
+            names,
             listed: (0..nodes).collect(),
-            ever_unlisted: (nodes..nodes.max(5)).collect(),
+            ever_unlisted: (nodes..names).collect(),
             dead_hosts_are_silent: rng.coin(),
             has_existing: rng.chance(Chance::percent(25)) || has_disasters,
             has_standbys: has_disasters && matches!(nodes, 4 | 6),
@@ -122,6 +126,12 @@ impl Admin {
 
     pub(super) fn resize(&mut self, env: &mut Environment, hosts: &Hosts, rng: &mut Rng, spread: Duration) {
         let mut names: Vec<usize> = (0..self.names).collect();
+        if has_moves(env.seed(), env.scenario()) && self.names >= self.listed.len() + 3 && rng.coin() {
+            env.reach_healing(HealingMark::AllReplaced);
+            names.retain(|name| !self.listed.contains(name));
+            self.listed = names.into_iter().take(3).collect();
+            return self.publish(env, hosts, spread);
+        }
         let size = *rng.pick(&[1, 3, 3, 3, 4, 5, 5]);
         if size > 1 && rng.chance(Chance::percent(25)) {
             rng.shuffle(&mut names);

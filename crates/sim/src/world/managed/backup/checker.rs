@@ -13,6 +13,7 @@ use quorate_raft::{Index, NodeId, RoleKind, Status, Term};
 use super::problems::Problems;
 use super::restores::Restored;
 use super::store::{Change, lineage_of, log_number};
+use super::takeovers::TAKEOVER;
 use super::{ContinuousBackup, HealthReport};
 use crate::clock::FIRST_DAY;
 use crate::digest::Digest;
@@ -45,6 +46,8 @@ pub(super) struct Ledger {
     pub(super) is_swapped: bool,
     /// The clusters that may continue another cluster's backup.
     pub(super) heirs: BTreeMap<ClusterId, Heir>,
+    /// The clusters whose lineages a takeover has closed, each with the time.
+    pub(super) replaced: BTreeMap<ClusterId, Time>,
     /// True once a majority of some cluster's clocks was wrong.
     pub(super) has_wrong_time: bool,
     /// True once a copy of a member has led.
@@ -202,44 +205,99 @@ impl ContinuousBackup {
                  does not prevent overwrites"
             )
         })?;
-        let Some((owner, heard)) = change.owner.filter(|(owner, _)| owner != by) else {
+        let Some((owner, _)) = change.owner.filter(|(owner, _)| owner != by) else {
             if change.is_deletion {
                 env.reach_healing(HealingMark::Expired);
             }
-            return Ok(());
+            return if number == Some(0) && !change.is_deletion {
+                self.check_new_lineage(env, cluster, hosts, change)
+            } else {
+                Ok(())
+            };
         };
         // The parts of a base that is never finished only take room.
         if !change.is_deletion && name.contains(".part-") {
             return Ok(());
         }
-        let is_lively = |host: usize| {
-            let led = self.parts[host].claims.led.filter(|_| leads(env, cluster, host));
-            let since = led.map(|(_, since)| since.max(self.store.lock().outage_until));
-            cluster.cluster_of(host) == Some(owner)
-                && since.is_some_and(|since| since + 3 * LEASE < env.now())
+        // `complete` checks the chunks of a takeover. A successor completes a pending one itself, and expires the
+        // lineages before its own.
+        let is_heir = self.ledger.heirs.contains_key(by);
+        let is_allowed = if change.is_deletion {
+            env.reach_healing(HealingMark::PredecessorExpired);
+            let store = self.store.lock();
+            let mut later = store
+                .locations
+                .iter()
+                .flat_map(|location| location.owners.range(lineage_of(name)..));
+            is_heir && later.any(|(_, (writer, _))| writer == by)
+        } else {
+            number.is_some()
+                && (*by == TAKEOVER || self.ledger.heirs.get(by).is_some_and(|heir| !heir.is_restore))
         };
-        let is_calm = self.ledger.harmed_at.is_none() && !self.may_bucket_fail();
-        // A successor that recognizes its predecessor's seats does not wait for the lease of a cluster without a quorum.
-        let is_fenced = self.has_seats && !hosts.can_go_on(env, cluster, owner, |_| true);
-        let has_lease = env.now() < heard + LEASE && !is_fenced;
-        let has_lively_leader = is_calm && hosts.hosts().any(is_lively);
-        // A leader stops writing once a copy of a member has written to its lineage, so only the lease protects it.
-        if has_lively_leader && self.ledger.has_copy {
-            env.exempt(Exemption::DisplacedWriter);
+        ServiceRule::BackupHasOwner.require(is_allowed, || {
+            format!("cluster {by} modified backup object {name}, which belongs to cluster {owner}")
+        })
+    }
+
+    /// Only a successor follows another cluster's lineage, and a leader whose uploads work never has to leave its own.
+    fn check_new_lineage(
+        &self,
+        env: &Environment,
+        cluster: &Cluster,
+        hosts: &Hosts,
+        change: &Change,
+    ) -> Checked {
+        let Change { name, by, .. } = change;
+        let store = self.store.lock();
+        let earlier = Vec::from_iter(
+            store.locations[0]
+                .owners
+                .range(..lineage_of(name))
+                .map(|(_, (owner, _))| *owner),
+        );
+        drop(store);
+        if *by == TAKEOVER || earlier.is_empty() || self.ledger.harmed_at.is_some() {
+            return Ok(());
         }
-        let is_living = has_lease || has_lively_leader && !self.ledger.has_copy;
-        let closes = !change.is_deletion && number.is_some() && self.ledger.heirs.contains_key(by);
-        env.reach_healing(HealingMark::LineageTakenOver);
-        ServiceRule::BackupHasOwner.require(closes && !is_living, || {
+        let continues_own = earlier.contains(by);
+        ServiceRule::BackupHasOwner.require(continues_own || self.ledger.heirs.contains_key(by), || {
+            format!("cluster {by} created {name} in another cluster's backup")
+        })?;
+        let is_needless = continues_own && self.has_lively_leader(env, cluster, hosts, *by);
+        ServiceRule::BackupCatchesUp.require(!is_needless, || {
             format!(
-                "cluster {by} modified backup object {name}, which belongs to cluster {owner} (last active \
-                 at {heard})"
+                "cluster {by} left a gap before {name}, although it has had a leader and a working bucket"
             )
         })
     }
 
-    fn may_bucket_fail(&self) -> bool {
-        self.store.lock().failures != crate::rng::Chance::NEVER
+    /// True if `owner` has long had a leader that can write to the bucket.
+    pub(super) fn has_lively_leader(
+        &self,
+        env: &Environment,
+        cluster: &Cluster,
+        hosts: &Hosts,
+        owner: ClusterId,
+    ) -> bool {
+        let is_lively = |host: usize| {
+            let led = self.parts[host].claims.led.filter(|_| leads(env, cluster, host));
+            let since = led.map(|(_, since)| since.max(self.store.lock().unreachable_until(Some(host))));
+            // A leader that was rolled back has no lineage to defend.
+            let is_writer = self.parts[host]
+                .running
+                .as_ref()
+                .is_some_and(|it| it.loops.shipping.borrow().lineage().is_some());
+            cluster.cluster_of(host) == Some(owner)
+                && is_writer
+                && since.is_some_and(|since| since + 3 * LEASE < env.now())
+        };
+        // A leader stops writing once a copy of a member has written to its lineage.
+        self.is_calm() && !self.ledger.has_copy && hosts.hosts().any(is_lively)
+    }
+
+    /// True if the bucket is unharmed, and fails only during outages.
+    pub(super) fn is_calm(&self) -> bool {
+        self.ledger.harmed_at.is_none() && self.store.lock().failures == crate::rng::Chance::NEVER
     }
 
     /// A restore has all writes that a verdict calls safe, by their index or by the lag.
@@ -275,6 +333,10 @@ impl ContinuousBackup {
             claims.seen.push((state, now));
         }
         claims.note_leader(status, verdict, now);
+        // G17 checks what the restores of that scenario contain.
+        if env.scenario() == Scenario::Recovery {
+            return Ok(());
+        }
 
         let safe = verdict
             .members
@@ -454,7 +516,7 @@ impl ContinuousBackup {
         Ok(false)
     }
 
-    /// A cluster shows within its lease that it lives, and only one of its bases is much older than the retention.
+    /// A running cluster writes a chunk within its lease, and only one of its bases is much older than the retention.
     fn check_bases(&self, env: &Environment, cluster: ClusterId) -> Checked {
         let ledger = &self.ledger;
         let store = self.store.lock();
@@ -477,7 +539,7 @@ impl ContinuousBackup {
         let is_alive = !is_plain || contents.owners.values().any(is_heard);
         ServiceRule::BackupHasOwner.require(is_alive, || {
             format!(
-                "cluster {cluster} let its ownership lease on the backup location expire by not writing to \
+                "cluster {cluster} let its lease expire by not writing to \
                  the location in time"
             )
         })?;

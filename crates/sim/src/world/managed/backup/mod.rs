@@ -7,6 +7,7 @@
 //! checker    what must be true of each verdict, each change of the bucket, and the end of a run
 //! restores   what must be true of each restore and survey
 //! starts     what a starting member can learn from it
+//! takeovers  how a recovery takes it over, and what must then be true of the old cluster
 //! ```
 //!
 //! A step of a loop takes no time, and the next one waits as long as its calls would have taken. Steps of other loops run
@@ -20,6 +21,7 @@ mod relocation;
 mod restores;
 mod starts;
 mod store;
+pub(super) mod takeovers;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -42,6 +44,7 @@ use self::checker::{Claims, Ledger};
 use self::problems::Problems;
 use self::relocation::{Relocation, is_planned};
 use self::store::{Client, MEANWHILE, Store};
+use self::takeovers::Claimed;
 use super::hosts::Hosts;
 use super::profile::has_records;
 use super::{Checked, HealingMark, Local, host_of, machine};
@@ -62,8 +65,6 @@ pub(in crate::world) struct ContinuousBackup {
     policy: Policy,
     /// The steps of how many loops in a hundred other steps interrupt.
     interleaving: Chance,
-    /// True if the hosts can identify their seats, so that a successor in the same place takes over without waiting.
-    has_seats: bool,
     ledger: Ledger,
     relocation: Option<Relocation>,
     rng: Rng,
@@ -81,6 +82,8 @@ struct Part {
     /// `None` while no node runs.
     running: Option<Running>,
     claims: Claims,
+    /// The takeover that its process or its operator has begun.
+    claimed: Option<Claimed>,
 }
 
 struct Running {
@@ -88,6 +91,8 @@ struct Running {
     /// The time of the next step of the loops that ship, keep up and save.
     due: [Time; 3],
     saving: SaveLoop,
+    /// The time since which it has been able to find a takeover, and the time of its last step.
+    watching: [Time; 2],
     monitor: Monitor,
     clock: ClusterClock,
     report: SentReport,
@@ -132,6 +137,7 @@ impl ContinuousBackup {
             overwrites: scenario == Scenario::Backup && seed % 50 == 49,
             failures: Chance::percent(*rng.pick(&[0, 0, 3, 10])),
             outage_until: Time::START,
+            partitioned_until: BTreeMap::new(),
             failure_latency: Duration::from_millis(*rng.pick(&[5, 300, 3_000])),
             now: Time::START,
             waited: Duration::ZERO,
@@ -144,6 +150,7 @@ impl ContinuousBackup {
                 (11, Scenario::Healing | Scenario::Backup) => Backup::RestoreDisabled,
                 (_, Scenario::Backup) if has_records(seed) => Backup::RestoreDisabled,
                 (_, Scenario::Backup) => Backup::Restorable,
+                (_, Scenario::Recovery) if !seed.is_multiple_of(3) => Backup::RestoreDisabled,
                 _ => Backup::Absent,
             },
             store: Arc::new(Mutex::new(store)),
@@ -155,15 +162,19 @@ impl ContinuousBackup {
             policy: Policy {
                 object_bytes: *rng.pick(&[200, 4_000, 1 << 20]) * if has_records(seed) { 20 } else { 1 },
                 base_after_bytes: *rng.pick(&[1, 1 << 20]),
-                retention: if is_planned(seed, scenario) {
-                    Duration::from_secs(3600)
+                retention: if is_planned(seed, scenario) || scenario == Scenario::Recovery {
+                    LONG_RETENTION
                 } else {
                     RETENTION
                 },
-                ..Policy::with_retention(RETENTION)
+                // Only with long intervals does an idle leader depend on looking for claims.
+                ..Policy::with_retention(if scenario == Scenario::Recovery {
+                    LONG_RETENTION
+                } else {
+                    RETENTION
+                })
             },
             interleaving: Chance::percent(*rng.pick(&[0, 20, 80])),
-            has_seats: seed % 7 < 3,
             ledger: Ledger::default(),
             relocation: None,
             parts: Vec::new(),
@@ -191,8 +202,8 @@ impl ContinuousBackup {
         let part = &self.parts[host];
         let shared = Arc::clone(&clocks);
         let setup = Setup {
-            archive: self.connect(&self.store, part.location, Some(identity.cluster)),
-            url: "the bucket".to_owned(),
+            archive: self.connect_host(host, identity.cluster),
+            url: BACKUP_URL.to_owned(),
             policy: if part.is_staging {
                 Policy::with_retention(RETENTION / 10)
             } else {
@@ -200,7 +211,6 @@ impl ContinuousBackup {
             },
             auto_restore: self.with_data == Backup::Restorable,
             identity,
-            seat: self.has_seats.then_some(host as u64),
             kind: None,
             disk: cluster.server(node).shared_disk(),
             clock: Box::new(move || *shared.lock()),
@@ -218,6 +228,7 @@ impl ContinuousBackup {
                 wants_snapshot: Cell::new(false),
             }),
             due: [now; 3],
+            watching: [now; 2],
             saving: SaveLoop::default(),
             monitor: Monitor::new(timeout, now.since(Time::START)),
             clock: ClusterClock::default(),
@@ -300,6 +311,7 @@ impl ContinuousBackup {
             }
         }
         self.check_bucket_changes(env, cluster, hosts)?;
+        self.check_replaced(env, cluster, host, &status)?;
         let running = self.part(host);
         if running.due[2] <= now {
             running.due[2] = now + running.saving.step(&loops.archiver);
@@ -390,21 +402,33 @@ impl ContinuousBackup {
         self.with_data != Backup::Absent
     }
 
-    fn connect(&self, store: &Arc<Mutex<Store>>, location: usize, cluster: Option<ClusterId>) -> Archive {
-        let keys = if location == 1 && self.policy.base_after_bytes == 1 {
+    /// A connection whose calls never fail, and which changes nothing.
+    fn connect(&self, store: &Arc<Mutex<Store>>, location: usize) -> Archive {
+        self.archive(Client {
+            store: Arc::clone(store),
+            location,
+            cluster: None,
+            host: None,
+        })
+    }
+
+    /// A connection from `host` to its backup location.
+    fn connect_host(&self, host: usize, cluster: ClusterId) -> Archive {
+        self.archive(Client {
+            store: Arc::clone(&self.store),
+            location: self.parts[host].location,
+            cluster: Some(cluster),
+            host: Some(host),
+        })
+    }
+
+    fn archive(&self, client: Client) -> Archive {
+        let keys = if client.location == 1 && self.policy.base_after_bytes == 1 {
             key(2)
         } else {
             self.keys.clone()
         };
-        let store = Arc::clone(store);
-        Archive::new(
-            Arc::new(Client {
-                store,
-                location,
-                cluster,
-            }),
-            keys,
-        )
+        Archive::new(Arc::new(client), keys)
     }
 
     pub(super) fn with_data(&self) -> &Backup {
@@ -457,3 +481,5 @@ fn key(number: u8) -> Keys {
 }
 
 const RETENTION: Duration = Duration::from_secs(20);
+const LONG_RETENTION: Duration = Duration::from_secs(3600);
+pub(super) const BACKUP_URL: &str = "the bucket";

@@ -58,7 +58,6 @@ fn needs_operator(error: &ArchiveError) -> bool {
             | ArchiveError::NeedsKey
             | ArchiveError::NotEncrypted
             | ArchiveError::Vanished
-            | ArchiveError::Waiting(_)
             | ArchiveError::OtherCluster(_)
             | ArchiveError::Diverged
             | ArchiveError::Damaged(_)

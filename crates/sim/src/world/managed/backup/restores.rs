@@ -8,12 +8,15 @@ use std::time::{Duration, UNIX_EPOCH};
 use quorate_archive::{Archive, ArchiveError, Goal, Moment, Point, Replayed, Survey, Workspace};
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::Backup;
+use quorate_node::recovery::Source;
+use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::Index;
 use quorate_wal::locks::Mutex;
 use quorate_wal::{Disk, MemDisk};
 
 use super::checker::{Heir, PRECISION};
 use super::store::{Store, lineage_of, log_number};
+use super::takeovers::TAKEOVER;
 use super::{ContinuousBackup, RETENTION, end_interleaving};
 use crate::clock::FIRST_DAY;
 use crate::digest::Digest;
@@ -48,7 +51,7 @@ impl ContinuousBackup {
     /// What a joiner finds at its URL.
     pub(in crate::world::managed) fn look_at_bucket(&self, env: &Environment, host: usize) -> Backup {
         self.store.lock().now = env.now();
-        let archive = self.connect(&self.store, self.parts[host].location, Some(ClusterId(0)));
+        let archive = self.connect_host(host, TAKEOVER);
         archive.look(self.with_data == Backup::Restorable)
     }
 
@@ -64,7 +67,7 @@ impl ContinuousBackup {
         if env.now() < self.store.lock().outage_until {
             return Ok(None);
         }
-        let archive = self.connect(&self.store, self.parts[host].location, None);
+        let archive = self.connect(&self.store, self.parts[host].location);
         let offered = self.begin_interleaving(env, cluster, hosts);
         let replayed = self.replay(env, keyspace, &archive, Goal::default());
         end_interleaving(env, offered);
@@ -90,6 +93,39 @@ impl ContinuousBackup {
         );
     }
 
+    /// Returns the ancestry in a lineage at the location of `host`.
+    pub(in crate::world::managed) fn ancestry_of(&self, host: usize, lineage: u64) -> Ancestry {
+        let archive = self.connect(&self.store, self.parts[host].location);
+        archive.ancestry(lineage).unwrap_or_default()
+    }
+
+    /// True if the backup has a state to restore.
+    pub(in crate::world::managed) fn has_restorable_lineage(&self) -> bool {
+        let sources = self.operator_archive().sources().unwrap_or_default();
+        sources.iter().any(|source| source.data.is_restorable())
+    }
+
+    /// Describes the backup as a survey on `host` does. Returns `None` if the host cannot reach it.
+    pub(in crate::world::managed) fn catalog(&self, env: &Environment, host: usize) -> Option<Vec<Source>> {
+        let is_reachable = self.exists() && self.is_reachable(env, host);
+        is_reachable.then(|| self.operator_archive().catalog(None).unwrap_or_default())
+    }
+
+    /// Restores a state for a recovery, whose own rules check the result.
+    pub(in crate::world::managed) fn replay_for_recovery(
+        &self,
+        env: &Environment,
+        keyspace: &mut KeyspaceWorkload,
+        lineage: u64,
+        moment: Moment,
+    ) -> Option<Replayed<Replicated>> {
+        let workspace = &mut RestoreWorkspace { env, keyspace };
+        let watch = &mut |_| ControlFlow::Continue(());
+        self.operator_archive()
+            .replay(within(lineage, moment), workspace, watch)
+            .ok()
+    }
+
     /// True if a restore of the latest state needs no choice of an operator. A refusal must have a reason in the
     /// bucket.
     pub(in crate::world::managed) fn is_restorable(
@@ -103,8 +139,8 @@ impl ContinuousBackup {
             .is_ok())
     }
 
-    fn operator_archive(&self) -> Archive {
-        self.connect(&self.store, 0, None)
+    pub(super) fn operator_archive(&self) -> Archive {
+        self.connect(&self.store, 0)
     }
 
     /// The latest state, or that of each history if a restore asks which one is meant.
@@ -241,7 +277,7 @@ impl ContinuousBackup {
             || names
                 .iter()
                 .any(|it| it.starts_with(stem) && it.contains(".end-"));
-        let archive = self.connect(&Arc::new(Mutex::new(copy)), 0, None);
+        let archive = self.connect(&Arc::new(Mutex::new(copy)), 0);
         let after = self.check_survey(env, keyspace, &archive, Some(&name))?;
         let is_named = after.iter().flat_map(|it| &it.damage).any(|it| it.object == name);
         let mut others = survey

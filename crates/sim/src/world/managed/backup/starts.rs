@@ -10,10 +10,10 @@ use crate::world::startup::backup_link::{BackupView, is_key_error};
 impl ContinuousBackup {
     /// Returns what `host` finds at its URL now. A read takes no time, and fails only as a whole.
     pub(in crate::world::managed) fn view_of(&self, env: &Environment, host: usize) -> BackupView {
-        if !self.exists() || env.now() < self.store.lock().outage_until {
+        if !self.exists() || !self.is_reachable(env, host) {
             return BackupView::Unreachable;
         }
-        BackupView::Bucket(self.connect(&self.store, self.parts[host].location, None))
+        BackupView::Bucket(self.connect(&self.store, self.parts[host].location))
     }
 
     /// Returns the last restorable index, if the backup is unharmed and `cluster` is its only writer.
@@ -27,7 +27,7 @@ impl ContinuousBackup {
         if !self.exists() || self.ledger.harmed_at.is_some() {
             return None;
         }
-        let archive = self.connect(&self.store, self.parts[host].location, None);
+        let archive = self.connect(&self.store, self.parts[host].location);
         let survey = archive.list().ok()?;
         let newest = survey.spans.last()?;
         let is_only_writer = ClusterId(newest.cluster) == cluster && survey.open == [newest.lineage];
@@ -36,13 +36,8 @@ impl ContinuousBackup {
 
     /// True if a test cluster with another key has written to the members' backup location.
     pub(in crate::world::managed) fn needs_other_key(&self) -> bool {
-        let read = self.connect(&self.store, 0, None).sources();
+        let read = self.connect(&self.store, 0).sources();
         read.is_err_and(|error| is_key_error(&error))
-    }
-
-    /// True if `cluster` was restored or recovered, or a fault has mixed up the bucket.
-    pub(in crate::world::managed) fn may_succeed(&self, cluster: ClusterId) -> bool {
-        self.ledger.heirs.contains_key(&cluster) || self.ledger.harmed_at.is_some()
     }
 
     /// True once a copy of a member has led, and so may have extended the backup beyond the original's log.

@@ -29,6 +29,8 @@ pub(super) struct Store {
     pub(super) failures: Chance,
     /// The time until which all calls fail.
     pub(super) outage_until: Time,
+    /// The time until which the calls of each of these hosts fail.
+    pub(super) partitioned_until: BTreeMap<usize, Time>,
     /// The time that a failed call takes.
     pub(super) failure_latency: Duration,
     pub(super) now: Time,
@@ -69,6 +71,8 @@ pub(super) struct Client {
     pub(super) store: Arc<Mutex<Store>>,
     pub(super) location: usize,
     pub(super) cluster: Option<ClusterId>,
+    /// The host that makes the calls, unless they are the checker's.
+    pub(super) host: Option<usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,6 +85,12 @@ enum Fate {
 }
 
 impl Store {
+    /// The end of the latest outage or partition that affects `host`.
+    pub(super) fn unreachable_until(&self, host: Option<usize>) -> Time {
+        let partition = host.and_then(|host| self.partitioned_until.get(&host));
+        self.outage_until.max(partition.copied().unwrap_or_default())
+    }
+
     /// Lets a creation that has timed out take effect.
     pub(super) fn land(&mut self) {
         if let Some((name, bytes, by)) = self.locations[0].late.pop() {
@@ -157,7 +167,7 @@ impl Client {
         let store = &mut *self.store.lock();
         let fate = match self.cluster {
             None => return Ok(work(store, Fate::Works)),
-            Some(_) if store.now < store.outage_until => Fate::FailsBefore,
+            Some(_) if store.now < store.unreachable_until(self.host) => Fate::FailsBefore,
             Some(_) if !store.rng.chance(store.failures) => Fate::Works,
             Some(_) => *store
                 .rng

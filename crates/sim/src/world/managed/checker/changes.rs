@@ -41,11 +41,6 @@ impl ManagedChecker {
         if own.is_copy {
             return Ok(());
         }
-        let knows_recovery = own.peers.as_ref().is_some_and(|it| it.was_led == Some(false));
-        ServiceRule::OneCluster.require_of(host, !(knows_recovery && status.leader.is_some()), || {
-            "accepted a leader in its old cluster, although a peer had reported that quorum loss recovery \
-             replaced that cluster with a new cluster"
-        })?;
         let is_old = env.now().since(own.list_since.max(own.turned)) > NAMED_WITHIN;
         let is_wrong = list.members().iter().any(|it| !is_true(&it.name, &it.address));
         let is_right = |node: &NodeId| is_true_context(&MemberContext::of(&members.info(*node)));

@@ -48,6 +48,8 @@ pub(in crate::world) struct ManagedChecker {
     lost: Vec<(Time, Data)>,
     /// True once a mistake has made two histories that can both go on.
     is_forked: bool,
+    /// The clusters of which a member has stopped because they were replaced.
+    replaced: BTreeSet<ClusterId>,
 
     /// The switchovers that an operator has requested.
     switchovers: Vec<(ClusterId, Site)>,
@@ -131,10 +133,18 @@ impl ManagedChecker {
         hosts.host_mut(host).volume.0.push(data);
     }
 
-    /// Notes a cluster that `quorate recover` has built. It may replace a healthy one, so G18 takes the place of G1.
+    /// Registers the cluster that a recovery has built, and that may run next to its predecessor.
     pub(super) fn note_built_cluster(&mut self, hosts: &mut Hosts, host: usize, data: Data) {
         self.is_forked = true;
         self.note_new_cluster(hosts, host, data, false);
+    }
+
+    pub(super) fn note_replaced(&mut self, cluster: ClusterId) {
+        self.replaced.insert(cluster);
+    }
+
+    pub(super) fn is_replaced(&self, cluster: ClusterId) -> bool {
+        self.replaced.contains(&cluster)
     }
 
     pub(in crate::world) fn note_write(

@@ -32,8 +32,6 @@ pub(in crate::world::managed) struct Peers {
     pub(in crate::world::managed) removed_since: Option<Time>,
     /// The work on its old data, while its disk stalls.
     pub(in crate::world::managed) examination: Option<Examination>,
-    /// Whether it had a leader when a survivor of its cluster first refused it.
-    pub(in crate::world::managed) was_led: Option<bool>,
     pub(in crate::world::managed) observed: Observed,
     moved: BTreeMap<NodeId, String>,
 }
@@ -104,12 +102,17 @@ impl Hosts {
         env: &Environment,
         peer: usize,
         cluster: ClusterId,
+        sender: Option<String>,
     ) {
         let now = env.now();
         let called = self.host_mut(peer);
         if let Some(lifecycle) = &mut called.lifecycle {
             called.called = Some(now);
             lifecycle.on_peer_connection(cluster);
+            // An inquiry follows the refused handshake.
+            if let Some(address) = sender {
+                lifecycle.on_inquiry(address);
+            }
         }
     }
 
@@ -171,7 +174,6 @@ impl Peers {
             reports_other_cluster: false,
             removed_since: None,
             examination: None,
-            was_led: None,
             observed: Observed::default(),
             moved: BTreeMap::new(),
         }

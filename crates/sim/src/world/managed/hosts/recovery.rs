@@ -8,11 +8,13 @@ use bytes::Bytes;
 use quorate_node::contract::Machine;
 use quorate_node::managed::Backup;
 use quorate_node::replay::Replay;
+use quorate_node::roster::address_of;
 use quorate_node::storage::ancestry::Ancestry;
-use quorate_node::storage::predecessor::Predecessor;
-use quorate_node::storage::{Opened, RESTORED, Storage, bootstrap, predecessor};
+use quorate_node::storage::ancestry::Attempt;
+use quorate_node::storage::{Opened, RESTORED, Storage, bootstrap};
 use quorate_node::timeouts::CHECK_BACKUP_EVERY;
 use quorate_raft::Configuration;
+use quorate_raft::NodeId;
 use quorate_wal::Folder;
 
 use super::Hosts;
@@ -49,8 +51,7 @@ impl Look {
 pub(in crate::world::managed) struct NewData<'a> {
     pub(in crate::world::managed) path: &'a str,
     pub(in crate::world::managed) chunks: Vec<Bytes>,
-    pub(in crate::world::managed) predecessor: Option<Predecessor>,
-    pub(in crate::world::managed) ancestry: Option<Ancestry>,
+    pub(in crate::world::managed) ancestry: Ancestry,
 }
 
 impl Hosts {
@@ -71,7 +72,7 @@ impl Hosts {
         }
     }
 
-    /// The state after all entries in a host's directory.
+    /// The state after all entries in a host's directory, and the ancestry of a cluster that a recovery builds from it.
     pub(in crate::world::managed) fn replay_own(
         &self,
         env: &Environment,
@@ -79,7 +80,7 @@ impl Hosts {
         keyspace: &mut KeyspaceWorkload,
         backup: &mut ContinuousBackup,
         host: usize,
-    ) -> Result<(Vec<Bytes>, Option<Predecessor>), Box<dyn Error>> {
+    ) -> Result<(Vec<Bytes>, Ancestry), Box<dyn Error>> {
         let mut old = self.data(host).cloned().ok_or("the member has no data")?;
         let disk = cluster.server(machine(host)).disk.clone();
         let (storage, opened) = read(env, cluster, host, &disk, &mut old)?;
@@ -89,13 +90,21 @@ impl Hosts {
             backup.note_write(env, cluster, machine(host), index, states);
         }
 
-        Ok((
-            chunks_of(replay.machine_mut()),
-            Some(Predecessor {
-                cluster: old.cluster,
-                end: None,
-            }),
-        ))
+        let mut ancestry = Ancestry::read(&disk)?.of_successor(old.cluster, opened.stored.last);
+        ancestry.recovery = Some(rebuild_attempt(old.node));
+        let listed = self
+            .host(host)
+            .list
+            .members()
+            .iter()
+            .map(|listed| listed.address.clone());
+        let voters = old
+            .members
+            .voters()
+            .iter()
+            .filter_map(|node| address_of(&old.members, *node));
+        ancestry.peers = listed.chain(voters).collect();
+        Ok((chunks_of(replay.machine_mut()), ancestry))
     }
 
     pub(in crate::world::managed) fn write_cluster(
@@ -118,12 +127,8 @@ impl Hosts {
         new.members = Arc::new(options.configuration.clone());
         let folder = Folder::of(&cluster.server(machine(host)).shared_disk(), contents.path);
         folder.create_dir("".as_ref())?;
-        if let Some(ancestry) = contents.ancestry {
-            ancestry.write(folder.as_ref())?;
-        }
-        let text = contents.predecessor.map(|it| it.format());
-        let files = Vec::from_iter(text.iter().map(|text| (predecessor::FILE, text.as_bytes())));
-        bootstrap(&folder, options, &files, &mut contents.chunks.into_iter().map(Ok))?;
+        contents.ancestry.write(folder.as_ref())?;
+        bootstrap(&folder, options, &[], &mut contents.chunks.into_iter().map(Ok))?;
         Ok(())
     }
 }
@@ -165,4 +170,12 @@ pub(in crate::world::managed) fn chunks_of(machine: &mut Replicated) -> Vec<Byte
     let mut view = machine.begin_snapshot();
     let mut next_chunk = || machine.snapshot_chunk(&mut view, usize::MAX);
     std::iter::from_fn(|| next_chunk().expect("it is in memory")).collect()
+}
+
+/// The attempt of a rebuild from the data of the member `survivor`.
+pub(in crate::world::managed) fn rebuild_attempt(survivor: NodeId) -> Attempt {
+    Attempt {
+        number: 1,
+        nonce: survivor.0,
+    }
 }

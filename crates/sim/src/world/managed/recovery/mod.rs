@@ -10,8 +10,7 @@
 //! | [`revisions`] | the revisions of each cluster, and that no recovery reuses one |
 //! | [`rules`] | the rules that do not depend on those writes |
 //!
-//! Left out: unmanaged members and the object store. The backup is a state that a leader has applied. The
-//! scenario `backup` checks that the real one restores such states.
+//! Two of three runs have a continuous backup. Left out: unmanaged members.
 
 pub(super) mod ledger;
 pub(super) mod reports;
@@ -27,11 +26,9 @@ use quorate_node::recovery::{Build, Instruction, Intent};
 use quorate_raft::{EntryId, NodeId};
 
 use self::ledger::Ledger;
-use self::reports::BackedUp;
 use self::revisions::Revisions;
 use self::session::Session;
 use super::Event;
-use crate::scenario::Scenario;
 use crate::schedule::Time;
 use crate::world::environment::Environment;
 
@@ -46,8 +43,8 @@ pub(in crate::world) struct Recoveries {
     pub(super) intent: Intent,
     /// The host that the operators prefer, because it is on their side of a partition.
     pub(super) favorite: Option<usize>,
-    /// The states in the latest lineage of the backup, oldest first.
-    pub(super) backup: Vec<BackedUp>,
+    /// The time since which each pair of clusters has had leaders that can reach each other or the backup.
+    pub(super) rivals: BTreeMap<[ClusterId; 2], Time>,
     /// The time of the latest disaster.
     pub(super) struck: Option<Time>,
     /// The host that [`Disaster::MissedWrite`] has partitioned, until the next write is acknowledged.
@@ -61,7 +58,7 @@ pub(in crate::world) struct Recoveries {
 /// A scheduled step of a disaster or a recovery.
 #[derive(Debug)]
 pub(in crate::world) enum RecoveryEvent {
-    /// The backup advances, the rules are checked, and a disaster or a command may begin.
+    /// The rules are checked, and a disaster or a command may begin.
     Tick,
     /// A disaster happens, unless the faults have ended.
     Strike(Disaster),
@@ -130,11 +127,6 @@ impl RecoveryEvent {
     pub(super) fn after(self, env: &mut Environment, delay: Duration) {
         env.later(delay, Event::Recovery(Box::new(self)));
     }
-}
-
-/// True for the two of three runs that have [`Recoveries::backup`].
-pub(super) fn has_state_backup(env: &Environment) -> bool {
-    env.scenario() == Scenario::Recovery && !env.seed().is_multiple_of(3)
 }
 
 /// In a cluster of four or six, the members from this one on are standbys.

@@ -5,12 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_archive::Replayed;
+use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::Wanted;
 use quorate_node::recovery::{
-    self, Activity, Data, Duty, LogSummary, MemberReport, Participant, Peer, Slot, Source, SourceId, inspect,
+    self, Activity, Data, Duty, MemberReport, Participant, Peer, Slot, Source, inspect,
 };
 use quorate_node::replay::Replay;
-use quorate_node::storage::ancestry::Ancestry;
 use quorate_node::storage::{SET_ASIDE, identity};
 use quorate_raft::{Index, MemberKind};
 use quorate_wal::{Disk, DiskOp, MemDisk};
@@ -43,33 +44,33 @@ pub(in crate::world::managed) struct Image {
 }
 
 impl BackedUp {
+    /// Takes a state that was restored from `source`.
+    pub(in crate::world::managed) fn restored(source: Source, mut replayed: Replayed<Replicated>) -> Self {
+        let last = replayed.last();
+        Self {
+            source,
+            contents: Contents {
+                cluster: ClusterId(replayed.cluster),
+                last,
+                committed: last.index,
+                state: Some(replayed.machine().machine().state()),
+            },
+            chunks: chunks_of(replayed.machine()),
+        }
+    }
+}
+
+impl Contents {
     /// Takes the applied state of the node on `host`.
-    pub(in crate::world::managed) fn of(cluster: &mut Cluster, revisions: &Revisions, host: usize) -> Self {
-        let server = cluster.server(machine(host));
-        let cluster_id = server.owner.0;
-        let mut data = Data::default();
-        data.ancestry = Ancestry::read(&server.disk).expect("reads do not fail");
-        let applier = &mut cluster.running(machine(host)).apply.applier;
+    pub(in crate::world::managed) fn of(cluster: &mut Cluster, host: usize) -> Self {
+        let (cluster_id, _) = cluster.server(machine(host)).owner;
+        let applier = &cluster.running(machine(host)).apply.applier;
         let last = applier.applied();
-        data.revision = Some(revisions.at(cluster_id, last.index));
-        data.log = Some(LogSummary {
+        Self {
             cluster: cluster_id,
             last,
             committed: last.index,
-            term_starts: Vec::new(),
-        });
-        Self {
-            source: Source {
-                id: SourceId::Backup(Some(1)),
-                data,
-            },
-            contents: Contents {
-                cluster: cluster_id,
-                last,
-                committed: last.index,
-                state: Some(applier.machine().machine().state()),
-            },
-            chunks: chunks_of(applier.machine_mut()),
+            state: Some(applier.machine().machine().state()),
         }
     }
 }

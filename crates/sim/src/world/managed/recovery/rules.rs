@@ -1,4 +1,4 @@
-//! Checks that recoveries cause no hidden split brain (G18), and determines whether they have converged (G20).
+//! Checks that recoveries leave only one cluster live (G18), and determines whether they have converged (G20).
 
 use std::collections::BTreeMap;
 
@@ -11,23 +11,28 @@ use super::reports::{peers_of, report_of};
 use crate::liveness::ServiceRule;
 use crate::world::cluster::Cluster;
 use crate::world::environment::Environment;
+use crate::world::managed::backup::ContinuousBackup;
+use crate::world::managed::backup::takeovers::STOPS_WITHIN;
 use crate::world::managed::hosts::Hosts;
 use crate::world::managed::{Checked, HealingMark, name_in};
 
 impl Recoveries {
-    /// Two clusters have leaders only after a recovery has missed a member, and a survey of both then says so.
+    /// Two clusters have leaders only after a recovery has missed a member, and only until they share a network or a
+    /// backup. A survey of both says so.
     pub(in crate::world::managed) fn check_leaders(
-        &self,
+        &mut self,
         env: &mut Environment,
         cluster: &Cluster,
         hosts: &Hosts,
+        backup: &ContinuousBackup,
     ) -> Checked {
         let leaders = leaders(cluster, hosts);
+        self.check_rivals(env, cluster, backup, &leaders)?;
         if leaders.len() < 2 {
             return Ok(());
         }
         env.reach_healing(HealingMark::TwoClustersServed);
-        ServiceRule::SplitBrainIsReported.require(self.has_missed_member, || {
+        ServiceRule::OneClusterIsLive.require(self.has_missed_member, || {
             format!("several clusters have leaders although every recovery reached all members: {leaders:?}")
         })?;
 
@@ -40,9 +45,39 @@ impl Recoveries {
             );
         }
         let verdict = plan(&survey, &Intent::Repair);
-        ServiceRule::SplitBrainIsReported.require(matches!(verdict, Err(PlanError::SplitBrain(_))), || {
+        ServiceRule::OneClusterIsLive.require(matches!(verdict, Err(PlanError::SplitBrain(_))), || {
             format!("several clusters have leaders, but the planner answers {verdict:?}")
         })
+    }
+
+    fn check_rivals(
+        &mut self,
+        env: &Environment,
+        cluster: &Cluster,
+        backup: &ContinuousBackup,
+        leaders: &BTreeMap<ClusterId, usize>,
+    ) -> Checked {
+        let earlier = std::mem::take(&mut self.rivals);
+        for (one, one_host) in leaders {
+            for (other, other_host) in leaders.range(..one) {
+                let share_network =
+                    cluster.connects(*one_host, *other_host) && cluster.connects(*other_host, *one_host);
+                // The older cluster has no backup unless it has written to the bucket.
+                let can_reach_backup = [one_host, other_host]
+                    .into_iter()
+                    .all(|host| backup.is_dependable(env, *host));
+                let has_backup = backup.has_lineage_of(backup.older_of(*one, *other));
+                if !share_network && !(can_reach_backup && has_backup) {
+                    continue;
+                }
+                let since = earlier.get(&[*one, *other]).copied().unwrap_or(env.now());
+                self.rivals.insert([*one, *other], since);
+                ServiceRule::OneClusterIsLive.require(env.now().since(since) <= STOPS_WITHIN, || {
+format!("clusters {one} and {other} have had leaders since {since}, although they share a network or a backup")
+})?;
+            }
+        }
+        Ok(())
     }
 }
 

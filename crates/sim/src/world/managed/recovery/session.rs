@@ -14,6 +14,7 @@ use crate::schedule::Time;
 use crate::world::cluster::Cluster;
 use crate::world::environment::Environment;
 use crate::world::keyspace::KeyspaceWorkload;
+use crate::world::managed::backup::takeovers::Claimed;
 use crate::world::managed::hosts::Hosts;
 use crate::world::managed::hosts::rounds::latency;
 use crate::world::managed::{Checked, letter, name_in};
@@ -28,8 +29,12 @@ pub(in crate::world::managed) struct Session {
     pub(in crate::world::managed) survey: Survey,
     /// `None` until there is a plan.
     pub(in crate::world::managed) coordinator: Option<Coordinator>,
-    /// The backup as it was when the command started.
+    /// The takeover of the backup location, while it waits for an objection.
+    pub(in crate::world::managed) claimed: Option<Claimed>,
+    /// The latest state of each restorable lineage when the command started.
     pub(in crate::world::managed) backup: Vec<BackedUp>,
+    /// True if the backup could not be read when the command started.
+    pub(in crate::world::managed) has_missed_backup: bool,
     /// The time at which the current stage began.
     pub(in crate::world::managed) since: Time,
     /// The disks as they were when they were surveyed. They are kept only while the plan can become final.
@@ -42,7 +47,6 @@ impl Session {
         hosts: &Hosts,
         host: usize,
         intent: Intent,
-        backup: Vec<BackedUp>,
     ) -> Self {
         let mut survey = Survey::default();
         letter(host).clone_into(&mut survey.local);
@@ -52,16 +56,15 @@ impl Session {
         if matches!(intent, Intent::Keep(_)) {
             survey.abandoned = survey.peers.keys().cloned().collect();
         }
-        survey
-            .external
-            .extend(backup.last().map(|latest| latest.source.clone()));
         Self {
             local: hosts.process_id(host),
             is_local_stopped: hosts.host(host).is_stopped,
             intent,
             survey,
             coordinator: None,
-            backup,
+            claimed: None,
+            backup: Vec::new(),
+            has_missed_backup: false,
             since: env.now(),
             images: Vec::new(),
         }
@@ -143,7 +146,7 @@ impl Session {
         let mut sources = Sources::new();
         sources.extend(
             self.backup
-                .last()
+                .iter()
                 .map(|latest| (latest.source.id.clone(), latest.contents)),
         );
         for image in &self.images {

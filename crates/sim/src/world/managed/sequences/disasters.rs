@@ -1,4 +1,4 @@
-//! Dispatches the events of the scenario `recovery`, advances its backup, and injects its disasters.
+//! Dispatches the events of the scenario `recovery`and injects its disasters.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use crate::liveness::ServiceRule;
 use crate::rng::{Rng, Stream};
 use crate::world::World;
 use crate::world::faults::cut;
-use crate::world::managed::recovery::reports::BackedUp;
-use crate::world::managed::recovery::rules::{leaders, sole_leader};
-use crate::world::managed::recovery::{Disaster, FIRST_STANDBY, RecoveryEvent, has_state_backup};
+use crate::world::managed::recovery::ledger::Contents;
+use crate::world::managed::recovery::rules::sole_leader;
+use crate::world::managed::recovery::{Disaster, FIRST_STANDBY, RecoveryEvent};
 use crate::world::managed::{Checked, HealingMark, letter, machine};
 
 impl World {
@@ -50,8 +50,7 @@ impl World {
     fn tick_recoveries(&mut self) -> Checked {
         RecoveryEvent::Tick.after(&mut self.env, TICK);
         self.recoveries
-            .check_leaders(&mut self.env, &self.cluster, &self.hosts)?;
-        self.advance_backup();
+            .check_leaders(&mut self.env, &self.cluster, &self.hosts, &self.backup)?;
 
         let leader = sole_leader(&self.cluster, &self.hosts);
         let now = self.env.now();
@@ -86,33 +85,12 @@ impl World {
     }
 
     fn finish_recoveries(&mut self, leader: usize) -> Checked {
-        let last = BackedUp::of(&mut self.cluster, &self.recoveries.revisions, leader).contents;
+        let last = Contents::of(&mut self.cluster, leader);
         let is_affected = |cluster, entry| self.checker.is_affected_by_rollback(cluster, entry);
         let ledger = &self.recoveries.ledger;
         ledger.check_final_state(self.env.marks_mut(), &last, &is_affected)?;
         self.convergence.end(&mut self.env, HealingMark::Converged);
         Ok(())
-    }
-
-    /// The backup belongs to one cluster until a successor takes it over.
-    fn advance_backup(&mut self) {
-        if !has_state_backup(&self.env) || self.env.managed_rng().coin() {
-            return;
-        }
-        for (cluster, host) in leaders(&self.cluster, &self.hosts) {
-            let new = BackedUp::of(&mut self.cluster, &self.recoveries.revisions, host);
-            let backup = &mut self.recoveries.backup;
-            let ancestors = &new.source.data.ancestry.ancestors;
-            backup.retain(|old| !ancestors.contains_key(&old.contents.cluster));
-            let is_owner = backup.last().is_none_or(|old| old.contents.cluster == cluster);
-            let saved = backup
-                .last()
-                .map(|old| old.contents.committed)
-                .unwrap_or_default();
-            if is_owner && new.contents.committed > saved {
-                backup.push(new);
-            }
-        }
     }
 
     /// Draws a disaster, and lets some members fall behind until it strikes.
@@ -124,7 +102,7 @@ impl World {
             Disaster::Partition,
             Disaster::SuspectMember,
         ]);
-        if !self.recoveries.backup.is_empty() {
+        if self.backup.has_restorable_lineage() {
             choices.extend([Disaster::TotalLoss, Disaster::BadWrite]);
         }
         if self.admin.has_standbys() {
@@ -183,7 +161,14 @@ impl World {
             }
             Disaster::FileCopies => self.restore_files(&hosts, rng),
             Disaster::Partition => {
-                self.isolate_host(hosts[0], rng.span(SHORT_OUTAGE, LONG_OUTAGE));
+                let lasts = rng.span(SHORT_OUTAGE, LONG_PARTITION);
+                self.isolate_host(hosts[0], lasts);
+                // The side that loses the bucket cannot object to a takeover, or cannot perform one.
+                let without_bucket = [&hosts[..0], &hosts[..1], &hosts[1..]];
+                for host in *rng.pick(&without_bucket) {
+                    self.backup
+                        .partition(&self.env, *host, rng.span(SHORT_OUTAGE, lasts));
+                }
                 self.recoveries.favorite = Some(hosts[0]);
             }
             Disaster::BadWrite => {
@@ -255,5 +240,7 @@ const TICK: Duration = Duration::from_millis(500);
 const CALM: Duration = Duration::from_secs(8);
 const SHORT_OUTAGE: Duration = Duration::from_secs(2);
 const LONG_OUTAGE: Duration = Duration::from_secs(14);
+/// Long enough for a recovery, and for both sides to serve for longer than G18 allows.
+const LONG_PARTITION: Duration = Duration::from_secs(30);
 /// The time after the faults within which repeated recoveries must lead to one cluster.
 const LIMIT: Duration = Duration::from_secs(90);

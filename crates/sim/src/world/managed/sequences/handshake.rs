@@ -37,7 +37,14 @@ impl World {
             .running(machine(host))
             .admission
             .hello(to, StreamKind::Messages);
-        self.hosts.on_peer_connection(&self.env, peer, hello.cluster);
+        let roster = &self.hosts.peers(host).expect("the node runs").roster;
+        let sender = quorate_node::roster::address_of(roster.configuration(), hello.from);
+        self.hosts
+            .on_peer_connection(&self.env, peer, hello.cluster, sender);
+        let lifecycle = self.hosts.host(peer).lifecycle.as_ref();
+        if lifecycle.is_some_and(|lifecycle| lifecycle.replaced_cluster() == Some(hello.cluster)) {
+            return self.leave_replaced(host, HealingMark::ReplacementRelayed);
+        }
         let welcome = match self.admit(peer, hello.from, |it, roster, found| {
             it.on_hello(&hello, roster, found)
         })? {
@@ -119,22 +126,9 @@ impl World {
                     );
                 }
             }
-            Objection::Misdirected(refusal) if refusal.recovered => {
-                let node = self.cluster.running(machine(host));
-                let status = node.driver.status();
-                node.admission.note_status(&status);
-                let must_stop = node.admission.on_recovered();
-                let peers = self.hosts.host_mut(host).peers.as_mut().expect("the node runs");
-                peers.was_led.get_or_insert(status.leader.is_some());
-                if must_stop {
-                    let stop = Stop::Recovered(peers.roster.contacts()[&to].address.clone());
-                    self.env.reach_healing(HealingMark::SurvivorMet);
-                    return self.leave(
-                        host,
-                        "a surviving member has recovered the cluster under a new cluster ID",
-                        stop,
-                    );
-                }
+            // The peer may run a successor.
+            Objection::Misdirected(_) if self.cluster.cluster_of(peer) != self.cluster.cluster_of(host) => {
+                return self.ask_relatives(host);
             }
             Objection::Unproven(_) if self.hosts.host(host).is_copy => {
                 self.env.reach_healing(HealingMark::CopyRefused)

@@ -8,6 +8,7 @@ mod process;
 mod rebuild;
 mod recover;
 mod relatives;
+mod restore;
 mod rollback;
 
 use std::time::Duration;
@@ -98,6 +99,7 @@ impl World {
             server.disk.clear_faults();
         }
         if self.env.scenario() == Scenario::Recovery {
+            self.backup.mend_bucket(&mut self.env);
             return Ok(());
         }
         for host in 0..self.hosts.count() {
@@ -125,9 +127,11 @@ impl World {
             return Ok(());
         }
         let intact = subject.filter(|cluster| {
-            self.hosts.can_go_on(&self.env, &self.cluster, *cluster, |host| {
-                self.admin.is_found(&self.hosts, host)
-            })
+            !self.checker.is_replaced(*cluster)
+                && !self.backup.shows_replacement_of(*cluster)
+                && self.hosts.can_go_on(&self.env, &self.cluster, *cluster, |host| {
+                    self.admin.is_found(&self.hosts, host)
+                })
         });
         self.review.note_intact(intact);
         if self.intervene(subject, intact)? {
@@ -165,7 +169,12 @@ impl World {
 
     /// Lets the operator make the first intervention that applies. Returns true if there was one.
     fn intervene(&mut self, subject: Option<ClusterId>, intact: Option<ClusterId>) -> Checked<bool> {
-        if self.accept_mounted_volumes() || self.clear_other_clusters(subject) {
+        let is_replaced = self.hosts.hosts().any(|host| self.is_succeeded(host));
+        if self.accept_mounted_volumes()
+            || (is_replaced && self.choose_backup())
+            || self.retry_refused_restore()
+            || self.clear_other_clusters(subject)
+        {
             return Ok(true);
         }
         if self.review.intact().is_none() && self.rebuild_lost_cluster()? {

@@ -156,18 +156,18 @@ impl World {
         let new = NewData {
             path: &Build::directory(attempt),
             chunks,
-            predecessor: None,
-            ancestry: Some(Ancestry {
+            ancestry: Ancestry {
                 first_entry: RESTORED,
                 first_revision: self.recoveries.revisions.bump(cluster, source, highest_revision),
                 ..Ancestry::default()
-            }),
+            },
         };
         self.hosts
             .write_cluster(&self.env, &mut self.cluster, host, new, &mut data)
             .map_err(|error| error.to_string())?;
         let state = source.state.expect("a source of a build has a state");
         self.recoveries.ledger.note_origin(cluster, state);
+        self.backup.note_heir(&self.env, cluster, false);
         self.oracle.note_second_history();
         self.checker.note_built_cluster(&mut self.hosts, host, data);
         Ok(())

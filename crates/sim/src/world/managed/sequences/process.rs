@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_node::codec::frame::ClusterId;
 use quorate_node::driver::DriverInput;
-use quorate_node::managed::{Actions, Answers, Directory, Lifecycle, Next, ROUND, Stop, Wait, Wanted};
+use quorate_node::managed::{Actions, Answers, Lifecycle, Next, ROUND, Stop, Wait, Wanted};
 use quorate_node::startup::{Start, StartPlan};
 use quorate_node::storage::{Damage, StorageError, identity};
-use quorate_raft::{MemberKind, NodeId, Precondition, Status, Target};
+use quorate_raft::{NodeId, Precondition, Status, Target};
 
 use crate::ports::Caller;
 use crate::server::Death;
@@ -18,19 +17,9 @@ use crate::world::managed::checker::changes::ReconcilerView;
 use crate::world::managed::checker::check_damage;
 use crate::world::managed::checker::replacement::check_set_aside;
 use crate::world::managed::disturbances::{disturb_join, stall_change};
-use crate::world::managed::hosts::draw_id;
-use crate::world::managed::hosts::recovery::{NewData, chunks_of, first_look};
+use crate::world::managed::hosts::recovery::first_look;
 use crate::world::managed::hosts::rounds::Reconciled;
-use crate::world::managed::hosts::volume::{Condition, Data};
-use crate::world::managed::recovery::has_state_backup;
 use crate::world::managed::{Checked, HealingMark, Local, host_of, letter, machine};
-
-/// The data from which a cluster of one host is made.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum NewClusterSource {
-    Backup,
-    OwnData,
-}
 
 impl World {
     pub(in crate::world) fn start_managed(&mut self, node: NodeId) -> Checked {
@@ -40,7 +29,7 @@ impl World {
             return Ok(());
         }
         let mut lifecycle = Lifecycle::new(letter(own.name), self.cluster.directory(host));
-        if self.backup.exists() || has_state_backup(&self.env) {
+        if self.backup.exists() {
             lifecycle.set_backup_reader(own.backup_link.reader());
         }
         self.hosts.host_mut(host).lifecycle = Some(lifecycle);
@@ -115,7 +104,7 @@ impl World {
     }
 
     /// Calls the lifecycle of a running process. Returns `None` if the disk has failed, which ends the process.
-    fn call<T>(
+    pub(super) fn call<T>(
         &mut self,
         host: usize,
         call: impl FnOnce(&mut Lifecycle) -> Result<T, StorageError>,
@@ -163,6 +152,7 @@ impl World {
                 .managed_rng()
                 .tail(Duration::from_millis(1), Duration::from_millis(10)),
         };
+        *self.backup.claimed(host) = None;
         self.hosts.turn_to(&self.env, host, Some(next));
         self.hosts.after(&mut self.env, delay, host, Local::Step);
         self.admin.plan_targeted_strike(&mut self.env, host);
@@ -181,12 +171,7 @@ impl World {
             },
             Next::Bootstrap(assignment) => self.launch(host, Some(assignment.into_plan(Start::Bootstrap))),
             Next::Join(assignment) => self.launch(host, Some(assignment.into_plan(Start::Join))),
-            Next::Restore => {
-                self.hosts.host_mut(host).round.is_made =
-                    Some(self.make_cluster(host, NewClusterSource::Backup)?);
-                self.ask(host);
-                Ok(())
-            }
+            Next::Restore => self.continue_restore(host),
         }
     }
 
@@ -228,72 +213,6 @@ impl World {
         self.dial_all(node)
     }
 
-    /// Makes the data of a cluster of this host alone, from the backup or from its own. Returns false if that fails.
-    pub(super) fn make_cluster(&mut self, host: usize, source: NewClusterSource) -> Checked<bool> {
-        let is_restore = source == NewClusterSource::Backup;
-        let is_copy = self.hosts.host(host).is_copy;
-        if is_copy && !self.backup.is_staging(host) {
-            return Ok(false);
-        }
-
-        let source = if is_restore {
-            let restored = self.backup.restore_for(
-                &mut self.env,
-                &self.cluster,
-                &mut self.keyspace,
-                &self.hosts,
-                host,
-            )?;
-            restored.map(|mut it| (chunks_of(it.machine()), it.predecessor))
-        } else {
-            let replayed = self.hosts.replay_own(
-                &self.env,
-                &mut self.cluster,
-                &mut self.keyspace,
-                &mut self.backup,
-                host,
-            );
-            replayed.ok()
-        };
-        let Some((chunks, predecessor)) = source else {
-            return Ok(false);
-        };
-
-        let cluster_id = ClusterId(draw_id(&mut self.env));
-        let node = NodeId(draw_id(&mut self.env));
-        let mut new = Data::new(cluster_id, node, MemberKind::Full);
-        let contents = NewData {
-            path: Directory::NEW_DATA,
-            chunks,
-            predecessor,
-            ancestry: None,
-        };
-        let made = self
-            .hosts
-            .write_cluster(&self.env, &mut self.cluster, host, contents, &mut new);
-        self.hosts.trace(&mut self.env, host, || {
-            format!(
-                "attempted to create cluster {} from recovered data (previous cluster: {predecessor:?}; \
-                 result: {made:?})",
-                new.cluster
-            )
-        });
-        self.backup.note_heir(&self.env, new.cluster, is_restore);
-        self.oracle.note_second_history();
-        if made.is_ok() && !is_copy {
-            let is_stale = self
-                .hosts
-                .data(host)
-                .is_some_and(|it| it.condition == Condition::Stale);
-            if is_stale && !is_restore {
-                self.checker.note_stale_data_used();
-            }
-            self.checker
-                .note_new_cluster(&mut self.hosts, host, new, is_restore);
-        }
-        Ok(made.is_ok())
-    }
-
     pub(super) fn ask(&mut self, host: usize) {
         self.hosts
             .look_at_backup(&mut self.env, &self.cluster, &self.backup, host);
@@ -317,15 +236,7 @@ impl World {
         let list = round.list.take().expect("a round has begun");
         let answers = round.answers.clone();
         if let Some(is_made) = round.is_made {
-            let is_used = self.call(host, |it| it.end_restore(is_made, &answers))?;
-            let Some(is_used) = is_used else { return Ok(()) };
-            let mark = if is_used {
-                HealingMark::Restored
-            } else {
-                HealingMark::RecoveryDropped
-            };
-            self.env.reach_healing(mark);
-            return self.resume(host);
+            return self.end_restore(host, is_made, &list, &answers);
         }
         if self.cluster.node(host).is_some() {
             return self.reconcile(host, &list, &answers);
@@ -448,6 +359,9 @@ impl World {
             &self.hosts,
             host,
         )?;
+        if self.backup.has_found_replacement(host) {
+            return self.leave_replaced(host, HealingMark::ReplacementRead);
+        }
         if wants_snapshot && self.cluster.node(host).is_some() {
             let step = self
                 .cluster

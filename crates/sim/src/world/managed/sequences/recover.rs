@@ -6,8 +6,12 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use crate::world::managed::backup::BACKUP_URL;
+use crate::world::managed::recovery::reports::BackedUp;
+use quorate_archive::Moment;
 use quorate_node::recovery::{
-    Aborted, Action, Coordinator, Intent, Plan, PlanError, Slot, SourceId, Stage, plan,
+    Aborted, Action, Coordinator, Intent, Plan, PlanError, Slot, Source, SourceId, Stage, TakeoverFailure,
+    plan,
 };
 use quorate_raft::{Index, MemberKind};
 
@@ -28,6 +32,9 @@ impl World {
             1 if !self.env.are_faults_over() => 10,
             _ => return,
         };
+        if self.env.are_faults_over() {
+            self.restart_if_sibling_is_lost();
+        }
         let rng = self.env.managed_rng();
         let any = rng.index(self.admin.listed().len());
         let host = self.recoveries.favorite.filter(|_| rng.coin()).unwrap_or(any);
@@ -42,15 +49,74 @@ impl World {
             self.hosts.host_mut(host).is_stopped = true;
         }
         let intent = self.recoveries.intent.clone();
-        let mut session = Session::new(
-            &self.env,
-            &self.hosts,
-            host,
-            intent,
-            self.recoveries.backup.clone(),
-        );
+        let mut session = Session::new(&self.env, &self.hosts, host, intent);
+        self.examine_backup(&mut session);
         session.begin_survey(&mut self.env, nonce);
         self.recoveries.sessions.insert(nonce, session);
+    }
+
+    /// Adds the lineages of the backup to the survey, and finds out what a restore of each gives.
+    fn examine_backup(&mut self, session: &mut Session) {
+        if !self.backup.exists() {
+            return;
+        }
+        let catalog = self.backup.catalog(&self.env, session.local.host);
+        session.has_missed_backup = catalog.is_none();
+        for mut source in catalog.unwrap_or_default() {
+            // The backup counts entries, and not the revisions of this scenario.
+            let log = source.data.log.as_ref().filter(|_| source.data.is_restorable());
+            source.data.revision = log.map(|log| self.recoveries.revisions.at(log.cluster, log.last.index));
+            if source.data.is_restorable() {
+                session
+                    .backup
+                    .extend(self.restore_lineage(&source, Moment::Latest));
+            }
+            session.survey.external.push(source);
+        }
+        session.survey.set_own_backup(BACKUP_URL);
+    }
+
+    fn restore_lineage(&mut self, source: &Source, moment: Moment) -> Option<BackedUp> {
+        let SourceId::Backup(Some(lineage)) = source.id else {
+            return None;
+        };
+        let replayed = self
+            .backup
+            .replay_for_recovery(&self.env, &mut self.keyspace, lineage, moment)?;
+        Some(BackedUp::restored(source.clone(), replayed))
+    }
+
+    /// Does the coordinator's work on the backup location.
+    fn follow_backup(&mut self, session: &mut Session, coordinator: &mut Coordinator) -> Checked {
+        let host = session.local.host;
+        if let Stage::BackingUp(cluster) = coordinator.stage()
+            && let Some(progress) = self.backup.first_backup_of(&self.env, host, cluster)
+        {
+            coordinator.on_first_backup(progress);
+        }
+        let Some(order) = coordinator.takeover().cloned() else {
+            return Ok(());
+        };
+        let result = match session.claimed.take_if(|claimed| claimed.due <= self.env.now()) {
+            Some(claimed) => {
+                let world = (&self.cluster, &self.hosts);
+                self.backup
+                    .complete(&mut self.env, world, &claimed, (order.successor, order.revision))?
+            }
+            None if session.claimed.is_some() => return Ok(()),
+            None => match self.backup.claim(&mut self.env, host, &order.terms) {
+                Ok(claimed) => {
+                    session.claimed = Some(claimed);
+                    return Ok(());
+                }
+                Err(failure) => Err(failure),
+            },
+        };
+        if let Err(TakeoverFailure::Objection(_)) = result {
+            self.env.reach_healing(HealingMark::OwnerObjected);
+        }
+        coordinator.on_takeover(result);
+        Ok(())
     }
 
     pub(super) fn on_surveyed(&mut self, nonce: u64) -> Checked {
@@ -104,11 +170,17 @@ impl World {
             if held.count() > session.survey.peers.len() / 2 {
                 self.env.reach_healing(HealingMark::RollbackRecovered);
             }
-            let saved = if plan.intent.is_point_in_time() {
-                self.env.managed_rng().pick(&session.backup)
-            } else {
-                session.backup.last().expect("the plan uses the backup")
-            };
+            let latest = session
+                .backup
+                .iter()
+                .find(|latest| latest.source.id == rebuild.source.id);
+            let mut saved = latest.expect("the plan uses a restorable lineage").clone();
+            if plan.intent.is_point_in_time() {
+                let index = self.env.managed_rng().between(1, saved.contents.last.index.0);
+                saved = self
+                    .restore_lineage(&rebuild.source, Moment::Revision(index))
+                    .unwrap_or(saved);
+            }
             if let Err(error) = self.write_build(
                 session.local.host,
                 (coordinator.attempt(), rebuild.highest_revision),
@@ -143,12 +215,13 @@ impl World {
             _ => Intent::Repair,
         };
 
-        let is_settled = session.since > self.env.faults_end() && session.has_reached_all();
+        let is_settled =
+            session.since > self.env.faults_end() && session.has_reached_all() && !session.has_missed_backup;
         let has_entries = |host: usize| {
             let mut copies = self.hosts.host(host).volume.all();
             copies.any(|data| data.kind == MemberKind::Full && data.last.index > Index::ZERO)
         };
-        let has_data = !session.backup.is_empty() || self.hosts.hosts().any(has_entries);
+        let has_data = self.backup.has_restorable_lineage() || self.hosts.hosts().any(has_entries);
         if is_settled && *error == PlanError::NoSource && session.intent == Intent::Repair {
             ServiceRule::RecoveriesConverge.require(!has_data, || {
                 "the planner found no source, but one exists".to_owned()
@@ -156,9 +229,6 @@ impl World {
         }
         if is_settled && !has_data {
             self.convergence.end(&mut self.env, HealingMark::NothingLeft);
-        }
-        if is_settled && *error == PlanError::QuorumIntact {
-            self.restart_if_sibling_is_lost();
         }
         Ok(())
     }
@@ -197,6 +267,7 @@ impl World {
             }
             return Ok(Flow::Break(format!("was canceled in stage {before:?}")));
         }
+        self.follow_backup(session, &mut coordinator)?;
         let step = match coordinator.step(&session.survey) {
             Ok(step) => step,
             Err(aborted) => {

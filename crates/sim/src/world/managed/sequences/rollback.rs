@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use quorate_node::codec::frame::ClusterId;
-use quorate_node::managed::{Blocker, Next};
+use quorate_node::managed::{Blocker, Next, Wait};
 use quorate_node::startup::{Conflict, Hold};
 use quorate_node::storage::identity;
 use quorate_raft::{Index, MemberKind};
 
 use crate::liveness::ServiceRule;
 use crate::rng::{Rng, Stream};
-use crate::scenario::Scenario;
 use crate::world::World;
 use crate::world::managed::recovery::rules::leaders;
 use crate::world::managed::{Checked, Event, HealingMark, machine};
@@ -21,9 +19,6 @@ impl World {
     pub(super) fn connect_backup(&mut self, host: usize) -> bool {
         let view = if !can_reach_backup(&self.env, machine(host)) {
             BackupView::Unreachable
-        } else if self.env.scenario() == Scenario::Recovery {
-            let latest = self.recoveries.backup.last();
-            BackupView::Lineages(Vec::from_iter(latest.map(|state| state.source.clone())))
         } else {
             self.backup.view_of(&self.env, host)
         };
@@ -35,31 +30,18 @@ impl World {
     /// Checks the first decision of a lifecycle that could read the backup, and records what binds its node.
     pub(super) fn check_start(&mut self, host: usize, next: Option<&Next>) -> Checked {
         let owner = identity::owner(&self.cluster.server(machine(host)).disk);
-        // A process that was refused has already decided about its data.
-        let was_refused = matches!(self.hosts.blocker(host), Some(Blocker::Recovered(..)));
-        let has_decided = was_refused || matches!(next, Some(Next::Open(_)));
+        let has_decided = matches!(next, Some(Next::Open(_)));
         let Some(owner) = owner.filter(|_| has_decided) else {
             return Ok(());
         };
-        let backed_up = self.backed_up_index(host, owner.cluster);
+        let backed_up = self.backup.backed_up_index(host, owner.cluster);
         self.holds.note_start(machine(host), backed_up);
-
-        let latest = self.recoveries.backup.last();
-        let successor = latest.filter(|state| state.source.data.ancestry.replaces(owner.cluster));
-        ServiceRule::BackupIsHeeded.require_of(host, successor.is_none(), || {
+        ServiceRule::BackupIsHeeded.require_of(host, !self.backup.shows_replacement_of(owner.cluster), || {
             format!(
-                "started the data of cluster {} without asking its peers, although a successor has taken over \
-                 the reachable backup",
+                "started the data of cluster {}, although a successor has taken over the reachable backup",
                 owner.cluster
             )
         })
-    }
-
-    fn backed_up_index(&self, host: usize, cluster: ClusterId) -> Option<Index> {
-        match self.recoveries.backup.last() {
-            Some(state) => (state.contents.cluster == cluster).then_some(state.contents.committed),
-            None => self.backup.backed_up_index(host, cluster),
-        }
     }
 
     /// Passes `hold` to the next node of `host`.
@@ -150,10 +132,19 @@ impl World {
         true
     }
 
-    /// True if `host` waits because a cluster that was restored or recovered has taken over the backup.
-    fn is_succeeded(&self, host: usize) -> bool {
-        let blocker = self.hosts.blocker(host);
-        matches!(blocker, Some(Blocker::Contested(Conflict::Succeeded(by))) if self.backup.may_succeed(*by))
+    /// True if `host` waits because a restored or recovered cluster has replaced its own.
+    pub(super) fn is_succeeded(&self, host: usize) -> bool {
+        matches!(
+            self.hosts.blocker(host),
+            Some(Blocker::Contested(Conflict::Replaced(_)))
+        )
+    }
+
+    /// Restarts a member whose automatic restore was refused, as its message advises. Returns true if there was one.
+    pub(super) fn retry_refused_restore(&mut self) -> bool {
+        let is_refused = |host: &usize| matches!(self.hosts.wait_of(*host), Some(Wait::OwnerRunning(_)));
+        let refused = self.admin.listed_hosts(&self.hosts).find(is_refused);
+        refused.map(|host| self.crash(host, Duration::ZERO)).is_some()
     }
 
     /// True if the backup keeps the node of `host` from being elected or recovered, and may really have later entries.
