@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 from backed import BackedCluster, run, succeed
 from launcher import Node, Unanswered
+from operator_tools import recover_from
 
 # How long to watch for something that must not happen. A slow machine weakens that check, but cannot fail it.
 WATCH_SECONDS = 1.5
@@ -125,10 +126,12 @@ def restored_revision(cluster: BackedCluster, *flags: str) -> int:
 
 
 def restore_and_start(cluster: BackedCluster, *flags: str) -> None:
+    """Restores the backup by hand, and gives its location to the copy."""
     (node,) = cluster.listed
     succeed(cluster.command("restore", *flags, *node.restore_flags()), cluster.store.environment)
     cluster.start(node)
     cluster.settle()
+    recover_from(cluster, node, cluster.store.environment)
 
 
 def restart(cluster: BackedCluster, node: Node) -> None:

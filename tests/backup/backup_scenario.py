@@ -45,10 +45,6 @@ class Scenario:
         """Member names for a scenario that works with any cluster size: one member, or three with --long."""
         return "abc" if self.is_long else "a"
 
-    def quick_heartbeats(self) -> list[str]:
-        """The flags with which a successor waits 20 seconds instead of 50. There are none with --long."""
-        return [] if self.is_long else ["--backup-retention", "100s"]
-
     def start_relay(self, cluster: BackedCluster) -> BucketRelay:
         """Puts a relay between the members and the bucket. Commands still reach the bucket directly."""
         assert self.service, "this scenario needs a bucket"

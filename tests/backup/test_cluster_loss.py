@@ -5,8 +5,8 @@ import time
 from contextlib import nullcontext
 
 import pytest
-from backed import BackedCluster, make_key
-from backup_checks import assert_members_wait
+from backed import BackedCluster, make_key, succeed
+from backup_checks import assert_members_wait, assert_reports
 from backup_scenario import Scenario
 from history import current_revision, read_state
 from operator_tools import recover_from
@@ -18,15 +18,41 @@ BILLION = 1_000_000_000
 
 
 @with_stores(ALL_STORES, quick="s3")
-def test_manually_restored_cluster_continues_backup(scenario: Scenario) -> None:
+def test_manually_restored_cluster_continues_backup_on_request(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
-    nodes = cluster.bootstrap("abc", *scenario.quick_heartbeats())
+    nodes = cluster.bootstrap("abc")
     writer = scenario.start_writer(cluster)
     revision = lose_everything(scenario, cluster, writer)
     for node in nodes:
         cluster.backup("restore", "--revision", str(revision), *node.restore_flags(), *cluster.initial_cluster())
     cluster.start_all()
+    cluster.settle()
+    assert_reports(cluster, nodes[0], "`quorate recover` with --keep")
+    recover_from(cluster, nodes[0], cluster.store.environment)
     assert_backup_continues(cluster, writer)
+
+
+@with_stores(ALL_STORES, quick="directory")
+def test_backup_is_current_when_recover_reports_success(scenario: Scenario) -> None:
+    cluster = scenario.new_cluster()
+    cluster.is_managed = True
+    nodes = cluster.bootstrap("abc")
+    cluster.put("old")
+    cluster.wait_for_backup()
+    cluster.kill_all()
+    for node in nodes:
+        node.destroy()
+        cluster.start(node)
+    for node in nodes:
+        cluster.wait(f"{node.name} to wait", lambda node=node: "--backup-auto-restore" in node.probe("/readyz")[1])
+
+    confirmed = time.monotonic()
+    report = succeed([str(cluster.binary), "recover", "--data-dir", str(nodes[0].data), "--yes"], cluster.variables())
+    assert "Its backup is current" in report
+    assert cluster.spans()[-1].lineage == 2
+    cluster.put("new")
+    cluster.wait_for_backup(lineage=2)
+    scenario.record_duration("from the recovery to a backed-up write", time.monotonic() - confirmed, limit=15)
 
 
 @pytest.mark.parametrize("names", ["abc", "a"], ids=["three_members", "one_member"])
@@ -36,7 +62,7 @@ def test_auto_restore_after_losing_all_volumes(scenario: Scenario, names: str) -
     cluster = scenario.new_cluster()
     cluster.is_managed = True
     key = cluster.key = make_key(scenario.workdir / "key")
-    nodes = cluster.bootstrap(names, *scenario.quick_heartbeats())
+    nodes = cluster.bootstrap(names)
     writer = scenario.start_writer(cluster)
     lose_everything(scenario, cluster, writer)
     before = cluster.store.names()
@@ -63,7 +89,7 @@ def test_second_auto_restore_raises_revision_again(scenario: Scenario) -> None:
     """The restored cluster is lost before it has backed up its last write."""
     cluster = scenario.new_cluster()
     cluster.is_managed = True
-    (node,) = cluster.bootstrap("a", "--backup-auto-restore", *scenario.quick_heartbeats())
+    (node,) = cluster.bootstrap("a", "--backup-auto-restore")
     cluster.wait_for_backup()
     seen = 0
     for _ in range(2):
@@ -98,7 +124,7 @@ def test_cluster_recovered_from_survivor_continues_backup(scenario: Scenario) ->
     cluster = scenario.new_cluster()
     cluster.is_managed = True
     survivor, *lost = scenario.rng.sample(
-        cluster.bootstrap("abc", "--backup-auto-restore", *scenario.quick_heartbeats()), 3
+        cluster.bootstrap("abc", "--backup-auto-restore"), 3
     )
     writer = scenario.start_writer(cluster)
     writer.progress()

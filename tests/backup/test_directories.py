@@ -73,7 +73,7 @@ def reports(node: Node, words: str) -> bool:
 def test_auto_restore_waits_for_backup_to_be_mounted(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     cluster.is_managed = True
-    nodes = cluster.bootstrap("abc", "--backup-auto-restore", *scenario.quick_heartbeats())
+    nodes = cluster.bootstrap("abc", "--backup-auto-restore")
     cluster.put("kept")
     cluster.wait_for_backup()
     cluster.kill_all()

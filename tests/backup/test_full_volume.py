@@ -1,4 +1,4 @@
-"""A backup volume that runs out of space."""
+"""A backup volume or a data volume that runs out of space."""
 
 import shlex
 import shutil
@@ -68,6 +68,24 @@ def test_completely_full_volume_is_reported_steadily(scenario: Scenario, mount_n
     cluster.wait_for_no_finding()
 
 
+def test_nearly_full_data_volume_leaves_no_gap(scenario: Scenario, mount_namespace: list[str]) -> None:
+    """With less than 256 MiB free, the member deletes each WAL file of 64 MiB as soon as it can."""
+    volume = mount_volume(scenario, mount_namespace, "250m")
+    cluster = scenario.new_cluster()
+    (node,) = cluster.enlist("a")
+    node.data.rmdir()
+    (volume / "data").mkdir()
+    node.data.symlink_to(scenario.workdir / "volume" / "data")
+    cluster.start_and_back_up()
+
+    for _ in range(280):
+        revision = cluster.put("large", scenario.rng.randbytes(VALUE_BYTES))
+        cluster.call(node, "kv/compaction", {"revision": revision})
+    assert shutil.disk_usage(volume).used < 280 * VALUE_BYTES
+    cluster.wait_for_backup(lineage=None)
+    assert cluster.spans() == [(1, 1, revision)]
+
+
 def wait_until_only_new_write_is_retained(cluster: BackedCluster) -> int:
     """Writes a key, and returns its revision once it is in a full backup and all earlier revisions have expired."""
     revision = cluster.put("next")
@@ -76,11 +94,18 @@ def wait_until_only_new_write_is_retained(cluster: BackedCluster) -> int:
 
 
 def mount_small_volume(scenario: Scenario, mount_namespace: list[str]) -> Folder:
-    """Mounts 8 MiB in a private namespace, and makes the scenario run `quorate` in that namespace."""
+    store = Folder(mount_volume(scenario, mount_namespace, "8m") / "backup")
+    # The test runs outside the namespace, so it uses another path than the members.
+    store.url = str(scenario.workdir / "volume" / "backup")
+    return store
+
+
+def mount_volume(scenario: Scenario, mount_namespace: list[str], size: str) -> Path:
+    """Mounts `volume` in a private namespace, in which the scenario then runs `quorate`. Returns its path from outside."""
     nsenter = require_program("nsenter")
     point = scenario.workdir / "volume"
     point.mkdir()
-    script = 'mount -t tmpfs -o size=8m quorate "$0" && echo mounted && exec cat'
+    script = f'mount -t tmpfs -o size={size} quorate "$0" && echo mounted && exec cat'
     command = [*mount_namespace, "sh", "-c", script, str(point)]
     holder = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     scenario.cleanup.enter_context(holder)
@@ -91,8 +116,4 @@ def mount_small_volume(scenario: Scenario, mount_namespace: list[str]) -> Folder
     scenario.binary = scenario.workdir / "quorate"
     scenario.binary.write_text(f'#!/bin/sh\nexec {shlex.join(inside)} "$@"\n')
     scenario.binary.chmod(0o755)
-
-    # The test runs outside the namespace, so it uses another path than the members.
-    store = Folder(Path(f"/proc/{holder.pid}/root{point}/backup"))
-    store.url = str(point / "backup")
-    return store
+    return Path(f"/proc/{holder.pid}/root{point}")

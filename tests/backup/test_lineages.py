@@ -1,17 +1,18 @@
 """Two clusters use the same backup location, concurrently or in succession."""
 
-import json
 import shutil
 import signal
+import time
 from pathlib import Path
 
 from backup_checks import (
     assert_command_fails,
     assert_output,
-    assert_reports,
     assert_restore_fails,
     assert_start_refused,
+    names_with,
     restore_and_start,
+    restored_revision,
 )
 from backup_scenario import Scenario
 from history import History, current_revision, read_keys
@@ -23,101 +24,64 @@ BILLION = 1_000_000_000
 
 
 @with_stores(ALL_STORES, quick="directory")
-def test_staging_copy_leaves_production_backup_unchanged(scenario: Scenario) -> None:
-    """A second cluster with a short retention restores itself from the backup of an idle cluster."""
+def test_idle_cluster_objects_to_an_automatic_restore(scenario: Scenario) -> None:
+    """The second cluster has production's settings by mistake. It does not try again once production is down."""
     cluster = scenario.new_cluster()
     cluster.is_managed = True
-    (node,) = cluster.bootstrap("a", "--backup-auto-restore", *scenario.quick_heartbeats())
+    (node,) = cluster.bootstrap("a", "--backup-auto-restore")
     cluster.put("production")
     cluster.wait_for_backup()
     before = cluster.store.contents()
-    copy = scenario.new_cluster(cluster.store)
-    copy.is_managed = True
-    copy.flags = ["--backup-auto-restore", "--backup-retention", "2s"]
-    copy.write_file([copy.add("a")])
-    copy.start_all()
-    copy.settle()
-    assert_reports(copy, copy.listed[0], "its own backup location")
-    cluster.put("later")
-    last = cluster.wait_for_backup()
-    assert [span.last for span in cluster.spans()] == [last], f"the copy has changed the backup: {cluster.spans()}"
-    assert not before.items() - cluster.store.contents().items(), f"the copy has changed the backup: {cluster.spans()}"
+    second = scenario.new_cluster(cluster.store)
+    second.is_managed = True
+    second.flags = ["--backup-auto-restore", "--backup-retention", "2s"]
+    (waiting,) = second.enlist("a")
+    second.start_all()
+    second.wait("the objection", lambda: "was still writing to it" in waiting.probe("/readyz")[1])
 
-    finding = cluster.finding(node, "backup_shared")
-    assert not finding, f"the original has a finding: {finding}"
-
-
-@with_stores(ALL_STORES)
-def test_production_restores_own_data_while_staging_copy_runs(scenario: Scenario) -> None:
-    cluster = scenario.new_cluster()
-    cluster.is_managed = True
-    (node,) = cluster.bootstrap("a", "--backup-auto-restore", "--backup-retention", "60s")
-    cluster.put("production")
+    last = cluster.put("later")
     cluster.wait_for_backup()
-    copy = scenario.new_cluster(cluster.store)
-    copy.is_managed = True
-    copy.flags = cluster.flags
-    copy.enlist("a")
-    copy.start_all()
-    copy.put("staging")
-    assert_reports(copy, copy.listed[0], "its own backup location")
-    node.destroy()
+    assert cluster.spans() == [(1, 1, last)]
+    assert before.items() <= cluster.store.contents().items()
 
-    # A successor would wait 12 seconds with this retention. A restart must not make the copy forget what it has seen.
-    for _ in range(2):
-        copy.put("staging")
-        copy.pause(15)
-        copy.kill_all()
-        copy.start_all()
+    node.destroy()
     cluster.start(node)
     cluster.settle()
-    keys = [each["key"] for each in read_keys(cluster, node, 0)]
-    assert keys == [encode("production")], f"production has restored the keys {keys} from {cluster.spans()}"
-
-    cluster.put("later")
+    assert [each["key"] for each in read_keys(cluster, node, 0)] == [encode("later"), encode("production")]
     cluster.wait_for_backup(lineage=2)
-    cluster.wait_for_no_finding()
-    assert_reports(copy, copy.listed[0], "its own backup location")
+    assert "was still writing to it" in waiting.probe("/readyz")[1]
     cluster.backup("verify")
 
 
 @with_stores(ALL_STORES)
-def test_successor_retention_keeps_previous_lineage(scenario: Scenario) -> None:
-    """A successor with a short retention deletes only its own objects."""
+def test_replaced_lineage_expires_and_still_stops_its_cluster(scenario: Scenario) -> None:
     old = scenario.new_cluster()
-    old.bootstrap("a", *scenario.quick_heartbeats())
+    old.bootstrap("a")
     old.put("old")
-    last = old.wait_for_backup()
+    old.wait_for_backup()
     old.kill_all()
-    before = old.store.contents()
     new = scenario.new_cluster(old.store)
     new.enlist("a")
     new.flags = ["--backup-retention", "2s"]
     restore_and_start(new)
-    for _ in range(2):
-        new.put("new")
-        safe = new.wait_for_backup(lineage=2)
 
-        def has_expired(safe: int = safe) -> bool:
-            new.put("next")
-            return any(span.first > safe for span in new.spans()[-1:])
+    def has_expired() -> bool:
+        new.put("next")
+        return len(names_with(new, "lineage-000001/")) == 1
 
-        new.wait("its own objects to expire", has_expired, every=0.5)
-        new.kill_all()
-        new.start_all()
+    new.wait("the first lineage to expire", has_expired, every=0.5)
     new.kill_all()
-    changed = before.items() - old.store.contents().items()
-    assert not changed, f"the successor has deleted or changed {[name for name, _ in changed]}"
-    assert old.spans()[0] == (1, 1, last), f"the first lineage is no longer whole: {old.spans()}"
-
-    old.backup("verify")
+    new.backup("verify")
+    # A member starts if its store does not answer within five seconds, which an emulator misses on a busy machine.
+    if not scenario.service:
+        assert_start_refused(old, "has replaced this member's cluster")
 
 
 # A member starts if its store does not answer within five seconds, which an emulator misses on a busy machine.
 @with_stores(["directory"])
 def test_predecessor_does_not_start_after_its_successor(scenario: Scenario) -> None:
     old = scenario.new_cluster()
-    old.bootstrap("a", *scenario.quick_heartbeats())
+    old.bootstrap("a")
     old.put("old")
     old.wait_for_backup()
     old.kill_all()
@@ -169,34 +133,60 @@ def test_upgrade_continues_lineage_of_old_release(scenario: Scenario, old_binary
 
 
 @with_stores(ALL_STORES, quick="directory")
-def test_diverged_clusters_keep_separate_lineages(scenario: Scenario) -> None:
-    """The original cluster resumes after a restored one has replaced it. A restore then requires --lineage."""
+def test_paused_cluster_stops_when_it_finds_its_replacement(scenario: Scenario) -> None:
+    """The two clusters know none of each other's addresses, and share only the backup."""
     old = scenario.new_cluster()
-    (node,) = old.bootstrap("a", *scenario.quick_heartbeats())
+    (node,) = old.bootstrap("a")
     old.put("old")
     old.wait_for_backup()
     node.freeze()
     new = scenario.new_cluster(old.store)
     new.write_file([new.add("a")])
     restore_and_start(new)
-    new.put("new")
+    last = new.put("new")
     new.wait_for_backup(lineage=2)
+
+    resumed = time.monotonic()
+    node.send(signal.SIGCONT)
+    assert node.wait_for_exit() == 1
+    scenario.record_duration("until the replaced cluster stopped", time.monotonic() - resumed, limit=10)
+    assert_output(old, node.log(), "has replaced this one, according to the continuous backup")
+    assert restored_revision(new) == last
+    new.backup("verify")
+
+    # The member remembers its replacement.
+    old.url = None
+    assert_start_refused(old, "has replaced this member's cluster")
+
+
+@with_stores(ALL_STORES)
+def test_clones_keep_separate_lineages(scenario: Scenario) -> None:
+    """Two clusters run on copies of one data directory. A restore then requires --lineage."""
+    old = scenario.new_cluster()
+    (node,) = old.bootstrap("a", "--backup-retention", "100s")
+    old.put("old")
+    old.wait_for_backup()
+    node.freeze()
+    new = scenario.new_cluster(old.store)
+    (clone,) = new.enlist("a")
+    shutil.copytree(node.data, clone.data, dirs_exist_ok=True)
+    new.flags = old.flags
+    new.start_all()
+    new_revision = new.put("new")
+    new.wait_for_backup()
     node.send(signal.SIGCONT)
     old_revision = old.put("old again")
-    old.wait_for_backup(lineage=3)
-    new_revision = new.put("new again")
+    old.wait_for_backup(lineage=2)
     for cluster in (old, new):
         assert_output(cluster, cluster.wait_for_finding(cluster.listed[0], "backup_shared"), "another cluster")
-    assert_restore_fails(old, [], "more than one backup lineage", "lineage 2", "lineage 3", "--lineage")
+    assert_restore_fails(old, [], "more than one backup lineage", "lineage 1", "lineage 2", "--lineage")
     assert_command_fails(old, old.command("verify"), "multiple clusters are writing")
-    for lineage, last in ((3, old_revision), (2, new_revision)):
-        flags = ["--lineage", str(lineage), "--file", str(scenario.workdir / f"{lineage}.db"), "--output", "json"]
-        assert json.loads(old.backup("restore", *flags))["revision"] == last
+    for lineage, last in ((2, old_revision), (1, new_revision)):
+        assert restored_revision(old, "--lineage", str(lineage)) == last
 
     new.kill_all()
-    for name in old.store.names():
-        if name.startswith("lineage-000002/"):
-            old.store.delete(name)
+    for name in names_with(old, "lineage-000001/"):
+        old.store.delete(name)
     old.wait("the finding to end", lambda: old.put("alone") and not old.finding(node, "backup_shared"), every=1)
     old.backup("verify")
 
@@ -204,7 +194,7 @@ def test_diverged_clusters_keep_separate_lineages(scenario: Scenario) -> None:
 @with_stores(ALL_STORES, quick="directory")
 def test_repeated_restore_of_same_revision_bumps_it_further(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
-    (node,) = cluster.bootstrap("a", *scenario.quick_heartbeats())
+    (node,) = cluster.bootstrap("a")
     early = cluster.put("early")
     for lineage in (1, 2):
         cluster.put("mistake")

@@ -98,7 +98,7 @@ def check_moments(cluster: BackedCluster, moments: dict[int, float]) -> None:
 def test_time_in_gap_is_rejected_with_nearest_revisions(scenario: Scenario) -> None:
     """The cluster is lost with writes that it has not uploaded."""
     cluster = scenario.new_cluster()
-    (node,) = cluster.bootstrap("a", *scenario.quick_heartbeats())
+    (node,) = cluster.bootstrap("a")
     before = dated_writes(cluster, 1)
     kept = cluster.put("kept")
     cluster.wait_for_backup()
@@ -123,7 +123,7 @@ def test_time_in_gap_is_rejected_with_nearest_revisions(scenario: Scenario) -> N
 @with_stores(ALL_STORES)
 def test_time_while_backup_was_disabled_is_exact_or_rejected(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
-    (node,) = cluster.bootstrap("a", *scenario.quick_heartbeats())
+    (node,) = cluster.bootstrap("a")
     moments: dict[int, float] = {}
     for url in (None, cluster.url):
         moments |= dated_writes(cluster, 2)

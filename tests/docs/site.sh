@@ -19,7 +19,7 @@ create_site() {
     ip link set lan up
     cp "$QUORATE" "$SITE/bin/quorate"
     PATH=$SITE/bin:$PATH
-    for address in 10.0.0.{1,2,3,4,9} 10.1.0.1; do create_machine "$address"; done
+    for address in 10.0.0.{1,2,3,4,6,7,8} 10.1.0.1; do create_machine "$address"; done
     cd "$SITE/workstation" || return
 }
 

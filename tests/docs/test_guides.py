@@ -43,6 +43,8 @@ BEFORE = {
 }
 # What a section promises, beyond the output that it shows.
 AFTER = {
+    # The later guides use the original machines.
+    "Moving to new machines": ("move_back && quorate ctl get greeting", "…\ngreeting\nhello\n"),
     "Connecting with curl": ("quorate ctl get /app/language --print-value-only", "curl\n"),
     "Revoking credentials": ("! quorate ctl --credentials reports/credentials.conf get /app/language", "…\n"),
     "Rotating the secret": ("! quorate ctl --credentials app-before/credentials.conf get /app/x", "…\n"),
@@ -56,6 +58,12 @@ AFTER = {
 FUNCTIONS = """
 now() { date --utc +%FT%TZ; }
 make_mistakes() { quorate ctl put config/db localhost && quorate ctl put config/debug 1 && quorate ctl del config/pool; }
+move_back() {
+    replace_machines 10.0.0.{1,2,3}
+    sed -i 's/^.=10.0.0.6.*/a=10.0.0.1/; s/^.=10.0.0.7.*/b=10.0.0.2/; s/^.=10.0.0.8.*/c=10.0.0.3/' cluster.conf
+    distribute 10.0.0.{1,2,3,6,7,8} || return
+    until members=$(quorate member list) && ! grep -q '10.0.0.[678]:' <<<"$members"; do sleep 1; done
+}
 await_backup() {
     until [ "$(quorate backup list --output json | jq '.spans[-1].last.revision')" = \\
         "$(quorate ctl get any -w json | jq .header.revision)" ]; do sleep 1; done
@@ -133,6 +141,19 @@ def test_guides(pytestconfig, binary, workdir, offline_packages):
                 reader.follow(command)
             if section in AFTER:
                 reader.follow(Command(section, *AFTER[section]))
+
+
+def test_moving_to_new_machines_can_reuse_the_names(binary, workdir):
+    """The last old member is replaced while `quorate install` restarts it."""
+    steps = sections()
+    *_, check = steps["deployment", "Moving to new machines"]
+    with closing(Reader(workdir, binary, {})) as reader:
+        reader.run("create_site")
+        for command in steps["deployment", "Creating a cluster"]:
+            reader.follow(command)
+        reader.run("sed -i 's/^a=.*/a=10.0.0.6/; s/^b=.*/b=10.0.0.7/; s/^c=.*/c=10.0.0.8/' cluster.conf")
+        reader.run("distribute 10.0.0.{6,7,8,1,2,3}")
+        reader.follow(check)
 
 
 def test_every_assumption_belongs_to_a_section():

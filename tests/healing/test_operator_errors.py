@@ -416,9 +416,12 @@ def test_rolled_back_survivor_does_not_reuse_cluster_id(scenario: Scenario, clus
     assert cluster.wait("a second recovery", next_cluster) != new_cluster, "two clusters have one id"
 
     scenario.start(others)
-    cluster.wait("health to name the two clusters", lambda: any("cause=split_brain" in it.log() for it in others))
+    nodes = [survivor, *others]
+    cluster.wait("one of the two clusters to stop", lambda: any("has replaced this" in it.log() for it in nodes))
     put_back()
+    # If the other members have stopped, keeping their data creates another cluster.
+    writer.kept_until[new_cluster] = writer.revisions[new_cluster]
     operator_tools.recover_from(cluster, others[0])
-    scenario.wait_until_healed(ids, [survivor])
+    cluster.settle(gone=[ids[survivor.name]])
 
     writer.resume(survivor)

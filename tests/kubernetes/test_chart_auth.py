@@ -69,17 +69,18 @@ def test_staging_copy_does_not_take_over_production_backup(release: Release, sta
     before = backups.wait_for_backup(release, load)
     copy = replace(release, name="quorate-staging")
     copy.install(*settings)
-    copy.voters(3)
-    pod = copy.ready(3)[0]
-    wait_for("the copy takes a write", lambda: pod.call("kv/put", key=encode("staging"), value=encode("yes")))
-    wait_for("the copy reports its backup", lambda: 'cause="backup_behind"} 1' in pod.ask(2381, "/metrics")[1])
+
+    def has_given_up() -> bool:
+        return any("was still writing to it" in pod.ask(2381, "/readyz")[1] for pod in copy.pods().values())
+
+    wait_for("production objects", has_given_up)
     load.start()
     load.check(3)
     after = backups.wait_for_backup(release, load)
     assert all(after[key] == before[key] for key in ("lineage", "clusterId")), "the copy took over production's backup"
     for _ in range(2):
         backups.Disaster(release, load).verify_restore()
-        assert "kvs" not in release.ready(3)[0].call("kv/range", key=encode("staging")), "production restored the copy's data"
+        assert has_given_up()
     load.stop()
     copy.uninstall()
     release.uninstall()
@@ -143,8 +144,7 @@ def test_password_only_tls_works_and_deleted_secret_is_recreated(release: Releas
 
 
 def backup_settings(release: Release, scenario: str) -> tuple[str, ...]:
-    """With this retention, a restored cluster waits 20 seconds for its predecessor, instead of 50."""
-    return (*backups.SETTINGS, f"backup.url=s3://backups/{scenario}-{type(release).__name__}", "backup.retention=100s")
+    return (*backups.SETTINGS, f"backup.url=s3://backups/{scenario}-{type(release).__name__}")
 
 
 @contextmanager

@@ -10,8 +10,7 @@ pytestmark = [pytest.mark.chart_cluster(volumes=20), pytest.mark.quick]
 
 
 def test_release_heals_restores_and_grows(release: Release) -> None:
-    # With this retention, the restored cluster waits 20 seconds for its predecessor, instead of 50.
-    with install_under_load(release, "backup.retention=100s") as load:
+    with install_under_load(release) as load:
         replace_volume(release, load)
         kill_leader(release, load)
         backups.Disaster(release, load).verify_restore()

@@ -11,8 +11,7 @@ from launcher import Node, encode
 BOTH_KINDS = pytest.mark.parametrize(
     "managed", [True, False], ids=["managed", "unmanaged"]
 )
-# A short retention shortens the lease for which members watch the backup before they restore it.
-SHORT_LEASE = ["--backup-retention", "20s"]
+REPLACED = "has replaced this member's cluster"
 
 
 def cluster_id(node: Node) -> str:
@@ -142,7 +141,6 @@ def restore_without_volumes(deployment: Deployment) -> int:
 def test_late_mount_keeps_the_writes_of_the_restored_cluster(
     deployment: Deployment,
 ) -> None:
-    deployment.flags += SHORT_LEASE
     nodes = deployment.bootstrap(backup=True)
     revision = restore_without_volumes(deployment)
     for node in nodes:
@@ -165,7 +163,6 @@ def test_late_bind_mount_keeps_the_writes_of_the_restored_cluster(deployment: De
     unshare = ["unshare", "--map-root-user", "--mount"]
     if not shutil.which("unshare") or subprocess.run([*unshare, "true"], check=False).returncode:
         pytest.skip("needs mount namespaces")
-    deployment.flags += SHORT_LEASE
     nodes = deployment.bootstrap(backup=True)
     for node in nodes:
         node.wrapper = unshare
@@ -189,7 +186,6 @@ def test_late_bind_mount_keeps_the_writes_of_the_restored_cluster(deployment: De
 def test_late_mount_waits_if_the_volume_has_writes_that_the_backup_lacked(
     deployment: Deployment,
 ) -> None:
-    deployment.flags += SHORT_LEASE
     (node,) = deployment.bootstrap("a", backup=True)
     original = cluster_id(node)
     away = deployment.backup_directory.rename(deployment.folder / "away")
@@ -232,7 +228,6 @@ def test_late_mount_over_an_unrelated_cluster_waits_for_a_decision(
 def test_restart_on_old_volumes_waits_if_a_successor_has_the_backup(
     deployment: Deployment,
 ) -> None:
-    deployment.flags += SHORT_LEASE
     nodes = deployment.bootstrap(backup=True)
     deployment.wait_for_backup(restore_without_volumes(deployment))
     deployment.kill_all()
@@ -240,7 +235,7 @@ def test_restart_on_old_volumes_waits_if_a_successor_has_the_backup(
         mount(node)
     deployment.start_all()
     for node in nodes:
-        wait_for_refusal(deployment, node, "in the continuous backup")
+        wait_for_refusal(deployment, node, REPLACED)
 
     deployment.expect_new_cluster()
     deployment.recover(nodes[0], "--keep", "backup", "--yes")
@@ -249,17 +244,13 @@ def test_restart_on_old_volumes_waits_if_a_successor_has_the_backup(
 
 @pytest.mark.parametrize("kept", ["hidden", "volume"])
 def test_restart_on_old_volumes_waits_if_the_successor_has_uploaded_nothing(deployment: Deployment, kept: str) -> None:
-    deployment.flags += SHORT_LEASE
     (node,) = deployment.bootstrap("a", backup=True)
-    # A file with the name of the next lineage makes all uploads of the successor fail.
-    obstacle = deployment.backup_directory / "lineage-000002"
-    obstacle.touch()
     revision = restore_without_volumes(deployment)
     node.kill()
-    obstacle.unlink()
+    shutil.rmtree(deployment.backup_directory / "lineage-000002")
     mount(node)
     deployment.start(node)
-    wait_for_refusal(deployment, node, "in the continuous backup")
+    wait_for_refusal(deployment, node, REPLACED)
     assert "quorate recover" in deployment.status(node, code=5).text
     deployment.recover(node, "--yes", code=4)
 
@@ -272,7 +263,7 @@ def test_restart_on_old_volumes_waits_if_the_successor_has_uploaded_nothing(depl
 
 
 @BOTH_KINDS
-def test_both_sides_of_a_manual_takeover_report_split_brain(
+def test_restored_member_beside_its_original_reports_split_brain(
     deployment: Deployment, managed: bool
 ) -> None:
     a, b, c = deployment.bootstrap(managed=managed)
@@ -286,10 +277,11 @@ def test_both_sides_of_a_manual_takeover_report_split_brain(
     deployment.start(a)
     deployment.start(b)
     deployment.write(a)
-    deployment.wait(
-        "both sides to report it",
-        lambda: all(has_finding(node, "split_brain") for node in (a, b, c)),
-    )
+    if managed:
+        wait_for_refusal(deployment, c, REPLACED)
+    else:
+        # This member knows no address of the original, whose calls are not authenticated.
+        deployment.wait("both sides to report it", lambda: all(has_finding(node, "split_brain") for node in (a, b, c)))
     for node in (a, c):
         status = deployment.status(node, code=5)
         assert "quorate recover" in status.text
@@ -320,7 +312,8 @@ def test_status_reports_no_split_brain_once_the_kept_side_has_all_members(deploy
     deployment.start(primary)
     deployment.wait("the old cluster", primary.is_ready)
     deployment.start(standby)
-    deployment.wait("the finding", lambda: standby.is_ready() and has_finding(standby, "split_brain"))
+    deployment.wait("the old cluster to stop", lambda: REPLACED in primary.log() and standby.is_ready())
+    assert "log entr" in deployment.status(standby, code=5).text
 
     assert "Keep cluster" in deployment.recover(standby, "--keep", "b", "--yes").text
     assert "split brain" not in deployment.status(standby).text.lower()
@@ -352,7 +345,7 @@ def test_returning_member_rejoins_only_if_the_recovery_accounts_for_its_log(
     deployment.start(behind)
     deployment.start(ahead)
     deployment.wait("the automatic rejoin", behind.is_ready)
-    wait_for_refusal(deployment, ahead, "was recovered")
+    wait_for_refusal(deployment, ahead, REPLACED)
     assert cluster_id(behind) == cluster_id(builder) != cluster_id(ahead)
 
     deployment.start(builder)
@@ -370,7 +363,7 @@ def test_returning_unmanaged_member_stops(deployment: Deployment) -> None:
     deployment.start(b)
     deployment.start(c)
     for node in (b, c):
-        wait_for_failed_start(node, "bootstrapped a new cluster")
+        wait_for_failed_start(node, "has replaced this")
 
 
 def roll_back_all_volumes(deployment: Deployment) -> None:
@@ -425,25 +418,22 @@ def test_standby_does_not_release_a_voter_that_is_behind_the_backup(deployment: 
     deployment.verify()
 
 
-def test_new_backup_location_releases_the_original_of_a_test_restore(deployment: Deployment) -> None:
-    deployment.flags += SHORT_LEASE
+def test_replaced_member_stays_stopped_with_a_new_backup_location(deployment: Deployment) -> None:
     (node,) = deployment.bootstrap("a", backup=True)
-    original = cluster_id(node)
     deployment.wait_for_backup(restore_without_volumes(deployment))
     node.kill()
-    shutil.rmtree(deployment.backup_directory / "lineage-000002")
     mount(node)
     deployment.start(node)
-    wait_for_refusal(deployment, node, "with a new backup location")
+    wait_for_refusal(deployment, node, REPLACED)
 
     node.kill()
-    # The path must differ, because the member treats an emptied backup directory as an unmounted volume.
     deployment.backup_directory = deployment.folder / "new-backup"
     deployment.backup_directory.mkdir()
     node.flags[node.flags.index("--backup-url") + 1] = str(deployment.backup_directory)
     deployment.start(node)
-    deployment.wait("the original cluster", node.is_ready)
-    assert cluster_id(node) == original
+    wait_for_refusal(deployment, node, REPLACED)
+    deployment.expect_new_cluster()
+    assert "An earlier recovery has replaced this cluster" in deployment.recover(node, "--keep", "a", "--yes").text
     deployment.wait_for_backup(int(node.status()["header"]["revision"]))
 
 

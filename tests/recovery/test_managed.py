@@ -159,7 +159,7 @@ def test_stopped_survivor_is_recovered_and_others_follow(deployment: Deployment)
     output = deployment.recover(a, "--yes").text
     assert 'cannot stop members "b", "c"' in output
     assert 'member "a": start it' in output
-    assert 'member "b": leave it stopped' in output
+    assert 'member "b": start it' in output
     deployment.start(a)
     deployment.write(a)
     deployment.recover(b, "--yes")
@@ -281,27 +281,34 @@ def test_repeated_duration_selects_no_second_target(deployment: Deployment, stag
         assert "--start-over" in deployment.recover(a, *flags, code=NEEDS_DECISION).text
 
 
-@pytest.mark.parametrize("majority", ["busy", "idle"])
-def test_minority_is_not_recovered_while_the_backup_advances(deployment: Deployment, majority: str) -> None:
-    if majority == "idle":
-        # This shortens the heartbeat interval to two seconds.
-        deployment.flags += ["--backup-retention", "20s"]
+def test_paused_majority_is_stopped_through_the_backup(deployment: Deployment) -> None:
     a, b, c = deployment.bootstrap(backup=True)
-    c.stop()
     deployment.wait_for_backup(deployment.write(a))
-    # For c, the addresses of members that never start have the effect of a partition.
+    c.stop()
+    for node in (a, b):
+        node.freeze()
+    deployment.expect_new_cluster(kept_until=0)
+    deployment.recover(c, "--abandon", "a", "--abandon", "b", "--yes")
+
+    # The recovered member stays stopped, so only the backup shows what has happened.
+    for node in (a, b):
+        node.send(signal.SIGCONT)
+    for node in (a, b):
+        deployment.wait(f"{node.name} to stop", lambda node=node: "has replaced this" in node.probe("/readyz")[1])
+
+
+def test_minority_is_not_recovered_while_the_majority_runs_at_unlisted_addresses(deployment: Deployment) -> None:
+    a, b, c = deployment.bootstrap()
+    c.stop()
     members = deployment.text
     for node in (a, b):
         members = members.replace(f"{node.host}:", f"{deployment.add(f'unused-{node.name}').host}:")
     c.write_file(members)
-    if majority == "busy":
-        deployment.writer.follow(a)
 
     with unchanged(deployment):
-        refusal = deployment.recover(c, "--yes", "-w", "json", code=NEEDS_DECISION)
-    assert "still writing to the continuous backup" in refusal.text
+        refusal = deployment.recover(c, "--yes", code=NEEDS_DECISION)
+    assert f"running at {a.host}" in refusal.text
     assert not (c.data / "set-aside").exists()
-    assert follow_advice(deployment, refusal, "--abandon a --abandon b").json["result"] == "recovered"
 
 
 def test_member_that_cannot_be_fenced_stops_no_other(deployment: Deployment) -> None:

@@ -97,7 +97,7 @@ def test_total_loss(deployment: Deployment) -> None:
         assert not (node.data / "IDENTITY").exists()
 
     deployment.expect_new_cluster()
-    assert "until the recovered cluster is running" in deployment.recover(b, "--yes").text
+    assert 'member "a": start it' in deployment.recover(b, "--yes").text
     deployment.start(b)
     deployment.wait("the recovered cluster", b.is_ready)
     for node in (a, c):
@@ -146,7 +146,7 @@ def test_empty_members_join_the_recovered_cluster(deployment: Deployment) -> Non
     deployment.wait("the loss of the leader", lambda: not a.status().get("leader"))
 
     deployment.expect_new_cluster()
-    assert "unless its disk is empty" in deployment.recover(a, "--yes").text
+    assert 'member "b": start it' in deployment.recover(a, "--yes").text
     deployment.start(b)
     deployment.start(c)
     restart_and_verify(deployment)

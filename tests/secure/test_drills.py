@@ -1,6 +1,8 @@
-"""Drills and staging clusters restore production's backup, and real recoveries continue it."""
+"""Drills and staging clusters are copies of production, and only real recoveries continue its backup."""
 
 import shutil
+import signal
+import subprocess
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -12,9 +14,6 @@ from launcher import Cluster, Node, Unanswered, encode
 from operator_tools import Output, run_command
 from secure_cluster import SecureCluster, client_of, endpoint, member_line, put_request
 
-# With this retention, an idle cluster writes a heartbeat every 10 seconds, and its lease is 20 seconds.
-SHORT_LEASE = ["--backup-retention", "100s"]
-BEYOND_LEASE_SECONDS = 30
 NEEDS_CHOICE = 4
 
 
@@ -28,24 +27,18 @@ def copy(binary: Path, workdir: Path, reported_clusters: list[Cluster]) -> Itera
 
 
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcdctl")
-def test_witness_cluster_serves_during_drill_and_recovers_from_total_loss(secure: SecureCluster, copy: SecureCluster) -> None:
+def test_witness_cluster_serves_during_drill_and_recovers_from_total_loss(secure: SecureCluster) -> None:
     a, b, _ = start_production(secure, "abc", "witness")
     revoked = secure.issue("former", "--prefix", "app/")
 
     with etcdctl_load(secure, [a, b]) as keys:
-        start_drill(secure, copy)
-        recover(copy)
-        put(copy, "app/drill")
-        secure.wait_for_backup(put(secure, "between drills"))
-        recover(copy, "--keep", "backup")
-        assert not has_key(copy, "app/drill")
-        put(copy, "app/drill")
+        drill(secure, "--", secure.binary, "ctl", "put", "app/drill", "value")
+        assert drill(secure, "--", secure.binary, "ctl", "get", "app/drill").stdout == ""
         current = secure.issue("app", "--prefix", "app/")
         secure.retry("credentials", "revoke", "former")
     secure.wait_for_backup(put(secure, "last"))
 
     lose_disks(secure)
-    copy.pause(BEYOND_LEASE_SECONDS)
     assert lineages(secure) == 1
     start_waiting(secure)
     recover(secure)
@@ -54,83 +47,89 @@ def test_witness_cluster_serves_during_drill_and_recovers_from_total_loss(secure
     etcdctl(secure, a, current, "put", "app/after", "value")
     assert etcdctl(secure, a, revoked, "put", "app/revoked", "value", code=None).code != 0
     secure.wait_for_backup(put(secure, "recovered"))
-    wait_until_refused(copy)
 
 
-@pytest.mark.parametrize("source", ["backup", "snapshot"])
-def test_idle_production_restarts_after_drill(secure: SecureCluster, copy: SecureCluster, source: str) -> None:
-    """Only heartbeats show that production has outlived the drill. The copy must remember them when it restarts."""
+@pytest.mark.quick
+def test_drill_beside_stopped_production_leaves_its_backup_unchanged(secure: SecureCluster) -> None:
     start_production(secure, "a")
-    snapshot = secure.home / "snapshot.db"
-    secure.retry("snapshot", "save", snapshot, "--credentials", secure.admin / "credentials.conf")
-    start_drill(secure, copy)
-    recover(copy, "--keep", snapshot if source == "snapshot" else "backup")
-    wait_until_refused(copy)
-
+    earlier = put(secure, "kept")
+    secure.wait_for_backup(put(secure, "mistake"))
     secure.kill_all()
-    copy.restart(copy.listed[0])
-    copy.pause(BEYOND_LEASE_SECONDS)
-    assert lineages(secure) == 1
+    before = contents(secure.backup_directory)
+
+    list_keys = ["--", secure.binary, "ctl", "get", "--prefix", "--keys-only", ""]
+    assert drill(secure, *list_keys).stdout.split() == ["kept", "mistake", "production"]
+    assert drill(secure, "--revision", str(earlier), *list_keys).stdout.split() == ["kept", "production"]
+    drill(secure, "--", secure.binary, "ctl", "put", "drill", "value")
+    drill(secure, "--", "sh", "-c", "exit 7", code=7)
+    assert "revision" in drill(secure, "--revision", "1000", *list_keys, code=1).stderr
+
+    assert contents(secure.backup_directory) == before
     secure.start_all()
     secure.wait_for_backup(put(secure, "later"))
+    assert not has_key(secure, "drill")
+
+
+@pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGKILL], ids=lambda how: how.name)
+def test_interactive_drill_serves_on_loopback_and_leaves_no_copy(secure: SecureCluster, how: signal.Signals) -> None:
+    start_production(secure, "a")
+    variables = secure.variables() | {"TMPDIR": str(temporary_directory(secure))}
+    command = secure.command("drill")
+    with subprocess.Popen(command, cwd=secure.home, env=variables, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert "serving at https://127.0.0.1:" in next(process.stdout)
+            (credentials,) = temporary_directory(secure).glob("*/drill.conf")
+            assert secure.retry("ctl", "--credentials", credentials, "get", "production").stdout.split() == ["production", "value"]
+        finally:
+            process.send_signal(how)
+    if how == signal.SIGKILL:
+        drill(secure, "--", "true")
+    assert not list(temporary_directory(secure).iterdir())
+
+
+def test_recovery_on_other_machines_is_refused_while_idle_production_runs(secure: SecureCluster, copy: SecureCluster) -> None:
+    start_production(secure, "a")
+    start_copy(secure, copy, keeps_backup_url=True)
+    refusal = copy.run("recover", "--data-dir", copy.listed[0].data, "--yes", code=NEEDS_CHOICE)
+    assert secure.listed[0].host in refusal.text
+    secure.wait_for_backup(put(secure, "later"))
+    assert lineages(secure) == 1
 
 
 @pytest.mark.parametrize("disks", ["intact", "lost"])
-def test_drill_during_outage_does_not_replace_production_data(secure: SecureCluster, copy: SecureCluster, disks: str) -> None:
-    """Such a drill looks like a real recovery on new machines, so it takes over the backup."""
+def test_mistaken_recovery_during_an_outage_can_be_undone(secure: SecureCluster, copy: SecureCluster, disks: str) -> None:
     (a,) = start_production(secure, "a")
     secure.kill_all()
-    start_drill(secure, copy)
-    assert "For a drill" in recover(copy).text
-    copy.issue("tester", "--prefix", "app/")
-    secure.wait_for_backup(put(copy, "drill"))
+    start_copy(secure, copy, keeps_backup_url=True)
+    assert "Take over the members' backup location" in recover(copy).text
+    secure.wait_for_backup(put(copy, "mistake"))
     copy.kill_all()
 
     if disks == "lost":
         lose_disks(secure)
     start_waiting(secure)
-    refusal = secure.run("recover", "--data-dir", a.data, "--yes", code=NEEDS_CHOICE).text
-    assert "(lineage 1)" in refusal
-    assert "ALL writes that the continuous backup (lineage 2)" in recover(secure, "--keep", "backup", "--lineage", "1").text
+    choice = ["--keep", "backup", "--lineage", "1"] if disks == "lost" else ["--keep", a.name]
+    assert "ALL writes that the continuous backup (lineage 2)" in recover(secure, *choice).text
     assert has_key(secure, "production")
-    assert not has_key(secure, "drill")
-    assert "tester" not in secure.retry("credentials", "list").text
-    secure.wait_for_backup(put(secure, "later"))
-
-
-def test_rollback_after_a_takeover_by_a_drill_keeps_production_credentials(secure: SecureCluster, copy: SecureCluster) -> None:
-    (a,) = start_production(secure, "a")
-    revision = put(secure, "kept")
-    secure.wait_for_backup(put(secure, "mistake"))
-    lose_disks(secure)
-    start_drill(secure, copy)
-    recover(copy)
-    copy.issue("tester", "--prefix", "app/")
-    secure.wait_for_backup(put(copy, "drill"))
-    copy.kill_all()
-
-    start_waiting(secure)
-    target = ["--revision", str(revision)]
-    assert "--lineage 1" in secure.run("recover", "--data-dir", a.data, *target, "--yes", code=NEEDS_CHOICE).text
-    assert "ALL writes that the continuous backup (lineage 2)" in recover(secure, *target, "--lineage", "1").text
-    assert has_key(secure, "kept")
     assert not has_key(secure, "mistake")
-    assert "tester" not in secure.retry("credentials", "list").text
+    secure.wait_for_backup(put(secure, "later"))
+    start_waiting(copy)
 
 
-def test_repeated_drill_with_its_own_users_learns_of_a_revocation(secure: SecureCluster, copy: SecureCluster) -> None:
+def test_refreshed_copy_with_its_own_users_learns_of_a_revocation(secure: SecureCluster, copy: SecureCluster) -> None:
     start_production(secure, "a")
     leaked = secure.issue("app", "--prefix", "app/")
     secure.wait_for_backup(put(secure, "first"))
-    start_drill(secure, copy)
-    recover(copy)
+    start_copy(secure, copy)
+    refresh = ["--source", secure.backup_directory, "--key-file", secure.file, "--keep", "backup"]
+    recover(copy, *refresh)
     for user in ("tester", "another"):
         copy.issue(user, "--prefix", "app/")
 
     secure.retry("credentials", "revoke", "app")
     current = secure.issue("app", directory="current")
     secure.wait_for_backup(put(secure, "second"))
-    assert '"another", "app", "tester" will differ' in recover(copy, "--keep", "backup").text
+    assert '"another", "app", "tester" will differ' in recover(copy, *refresh).text
     copy.wait_for_rejection(client_of(copy.listed[0], leaked), "revoked")
     copy.call(client_of(copy.listed[0], current), "kv/put", put_request("app/key"))
 
@@ -154,7 +153,7 @@ def test_staging_is_refreshed_repeatedly(secure: SecureCluster, copy: SecureClus
     assert lineages(secure) == 1
 
 
-def test_automatic_restore_in_place_does_not_wait(secure: SecureCluster) -> None:
+def test_automatic_restore_continues_the_backup(secure: SecureCluster) -> None:
     nodes = start_production(secure, "abc", "witness")
     lose_disks(secure)
     for node in nodes:
@@ -163,49 +162,46 @@ def test_automatic_restore_in_place_does_not_wait(secure: SecureCluster) -> None
 
     secure.wait_for_backup(put(secure, "later"))
     assert has_key(secure, "production")
-    assert not any("after watching it" in node.log() for node in nodes)
-
-
-def test_members_in_place_of_the_writer_take_over_without_its_silence(secure: SecureCluster) -> None:
-    """The original writes after the restore, so no wait would allow a takeover. Only the proof that it is fenced does."""
-    a, _, _ = start_production(secure, "abc", "witness")
-    peer_url = f"https://{a.host}:{secure.listed_port}"
-    member = ["--name", "a", "--initial-advertise-peer-urls", peer_url, "--data-dir", "restored"]
-    secure.run("backup", "restore", secure.backup_directory, "--key-file", secure.file, "--bump-revision", "1000", "--mark-compacted", *member)
-    secure.wait_for_backup(put(secure, "dropped"))
-
-    lose_disks(secure)
-    (secure.home / "restored").rename(a.data)
-    secure.start_all()
-    secure.wait_for_backup(put(secure, "later"))
-
-    lose_disks(secure)
-    start_waiting(secure)
-    assert "ALL writes that the continuous backup (lineage 1)" in recover(secure).text
-    assert has_key(secure, "later")
 
 
 def start_production(cluster: SecureCluster, names: str, *words: str) -> list[Node]:
     nodes = cluster.prepare(names, *words, backup=True)
-    for node in nodes:
-        node.flags += SHORT_LEASE
     cluster.start_all()
     wait_for_voters(cluster)
     cluster.wait_for_backup(put(cluster, "production"))
     return nodes
 
 
-def start_drill(production: SecureCluster, drill: SecureCluster) -> None:
-    """Starts empty members with production's cluster file, in which only the addresses differ."""
+def drill(cluster: SecureCluster, *arguments: str | Path, code: int = 0) -> Output:
+    """Runs a drill on the operator's machine, and checks that it leaves no file behind."""
+    directory = temporary_directory(cluster)
+    output = cluster.run("drill", *arguments, code=code, wrapper=["env", f"TMPDIR={directory}"])
+    assert not list(directory.iterdir())
+    return output
+
+
+def temporary_directory(cluster: SecureCluster) -> Path:
+    directory = cluster.home / "tmp"
+    directory.mkdir(exist_ok=True)
+    return directory
+
+
+def contents(directory: Path) -> dict[Path, bytes | None]:
+    return {path: path.read_bytes() if path.is_file() else None for path in directory.rglob("*")}
+
+
+def start_copy(production: SecureCluster, copy: SecureCluster, *, keeps_backup_url: bool = False) -> None:
+    """Starts empty members with production's cluster file, at other addresses."""
     text = production.file.read_text()
-    for original, node in zip(production.listed, drill.enlist(node.name for node in production.listed), strict=True):
+    for original, node in zip(production.listed, copy.enlist(node.name for node in production.listed), strict=True):
         text = text.replace(member_line(original), member_line(node))
-        node.flags += SHORT_LEASE
-    drill.file.touch(mode=0o600)
-    drill.file.write_text(text)
-    drill.distribute()
-    drill.connect_as(production.admin)
-    start_waiting(drill)
+    if not keeps_backup_url:
+        text = text.replace("backup-url =", "# backup-url =")
+    copy.file.touch(mode=0o600)
+    copy.file.write_text(text)
+    copy.distribute()
+    copy.connect_as(production.admin)
+    start_waiting(copy)
 
 
 def lose_disks(cluster: SecureCluster) -> None:
@@ -258,11 +254,6 @@ def has_key(cluster: SecureCluster, key: str) -> bool:
 
 def lineages(cluster: SecureCluster) -> int:
     return len(list(cluster.backup_directory.glob("lineage-*")))
-
-
-def wait_until_refused(cluster: SecureCluster) -> None:
-    node = cluster.listed[0]
-    cluster.wait("the copy to be refused", lambda: "refusing to modify the backup" in node.probe("/health?verbose")[1], every=1)
 
 
 def etcdctl(cluster: SecureCluster, node: Node, credentials: Path, *arguments: str, code: int | None = 0) -> Output:

@@ -187,8 +187,7 @@ def test_refreshed_staging_cluster_has_only_its_own_certificates(secure: SecureC
             secure.issue(user, "--prefix", "app/")
             secure.call(production, "kv/put", put_request(f"app/{user}"))
             secure.wait_for_backup(secure.write(production))
-            plan = recover(staging, a, "--source", secure.backup_directory, "--key-file", secure.file, "--keep", "backup", "--start-over")
-            assert "For a drill" not in plan
+            recover(staging, a, "--source", secure.backup_directory, "--key-file", secure.file, "--keep", "backup", "--start-over")
             assert serials(staging) == before
             assert staging.call(a, "auth/user/get", {"name": "tester"})["roles"] == ["readwrite:app/"]
             assert staging.call(client_of(a, tester), "kv/range", {"key": encode(f"app/{user}")})["count"] == "1"

@@ -8,7 +8,7 @@ NEEDS_DECISION = 4
 
 @pytest.mark.parametrize("roles", [(), ("witness",)], ids=["full", "witness"])
 @pytest.mark.parametrize("backup", [False, True], ids=["no-backup", "backup"])
-def test_second_recovered_member_waits_for_the_operator(
+def test_one_of_two_recovered_members_waits_for_the_operator(
     secure: SecureCluster, roles: tuple[str, ...], *, backup: bool
 ) -> None:
     a, b, c = nodes = secure.prepare("abc", *roles, backup=backup)
@@ -29,15 +29,22 @@ def test_second_recovered_member_waits_for_the_operator(
     for node in (a, b):
         secure.run("recover", "--data-dir", node.data, "--yes")
 
-    secure.start(a)
-    secure.write(a)
-    secure.start(b)
+    if backup:
+        # The second recovery has taken the backup location from the first.
+        secure.start(a)
+        secure.wait("a to find its replacement", lambda: "has replaced this member's cluster" in a.probe("/readyz")[1])
+        secure.start(b)
+        secure.write(b)
+    else:
+        secure.start(a)
+        secure.write(a)
+        secure.start(b)
+        secure.wait("b to find the other cluster", lambda: "elects no leader" in b.log())
+        assert b.probe("/readyz")[0] != 200
     secure.start(c)
-    secure.wait("b to find the other cluster", lambda: "elects no leader" in b.log())
-    assert b.probe("/readyz")[0] != 200
     assert "split brain" in secure.run("recover", "--data-dir", b.data, "--yes", code=NEEDS_DECISION).text
 
-    secure.run("recover", "--data-dir", b.data, "--keep", "a", "--yes")
+    secure.run("recover", "--data-dir", b.data, "--keep", "b" if backup else "a", "--yes")
     wait_until_healthy()
     secure.write(b)
     for node in (a, b):

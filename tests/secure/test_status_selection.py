@@ -71,15 +71,15 @@ def test_stopped_member_of_the_named_cluster_is_still_examined(secure: SecureClu
 def test_cluster_file_in_the_working_directory_must_belong_to_the_named_cluster(secure: SecureCluster, foreign: Path) -> None:
     (a,) = secure.bootstrap("a")
     original = secure.file.read_text()
-    drill = secure.home / "drill.conf"
-    drill.touch(mode=0o600)
-    drill.write_text(original.replace(a.host, f"{secure.network}.99"))
+    staging = secure.home / "staging.conf"
+    staging.touch(mode=0o600)
+    staging.write_text(original.replace(a.host, f"{secure.network}.99"))
 
-    for named in (foreign / "admin", drill):
+    for named in (foreign / "admin", staging):
         for command in ("secret rotate", "credentials issue app --prefix app/", "credentials revoke root"):
             output = secure.run(*command.split(), code=1, wrapper=["env", f"QUORATE_CREDENTIALS={named}"])
             assert "does not name the cluster of cluster.conf" in output.text
-    assert "different clusters" in secure.refusal("credentials", "revoke", "root", "--credentials", drill)
+    assert "different clusters" in secure.refusal("credentials", "revoke", "root", "--credentials", staging)
     assert secure.file.read_text() == original
     secure.retry("secret", "rotate", wrapper=["env", CREDENTIALS])
 

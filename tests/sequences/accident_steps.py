@@ -1,9 +1,11 @@
 """What happens to a cluster. Each accident ends by undoing what can be undone."""
 
+from contextlib import suppress
+
 from fake_clock import HOUR, FakeClock
-from installation import EXISTING, copy_data, roll_back_data, write_private
-from launcher import Node
-from operator_steps import change_address
+from installation import EXISTING, copy_data, is_running, roll_back_data, write_private
+from launcher import Failure, Node, Unanswered
+from operator_steps import change_address, replace_machines
 from properties import (
     ROUNDS_BEFORE_ACTING,
     advised_command,
@@ -13,8 +15,8 @@ from properties import (
 from steps import has_backup, has_peers, has_standby, step
 from world import World
 
-# A cluster may take over a backup whose writer has been silent for a minute.
-BEYOND_BACKUP_LEASE_SECONDS = 65
+# The guarantees allow a replaced cluster this long to stop, once it can reach its successor or the backup.
+STOPS_WITHIN_SECONDS = 10
 
 
 def others(world: World, nodes: list[Node]) -> list[Node]:
@@ -29,9 +31,6 @@ def note(world: World, accident: str, nodes: list[Node]) -> list[Node]:
 def stop_all(world: World) -> None:
     note(world, "kill", world.cluster.listed)
     world.cluster.kill_all()
-    if world.drill:
-        world.cluster.transcript.append(f"wait {BEYOND_BACKUP_LEASE_SECONDS} s")
-        world.cluster.pause(BEYOND_BACKUP_LEASE_SECONDS)
 
 
 @step(has_peers)
@@ -123,22 +122,76 @@ def lose_site(world: World) -> None:
         world.recover_successfully(node)
 
 
-@step(lambda layout: has_peers(layout) and not has_backup(layout))
+@step(has_peers)
 def split_brain(world: World) -> None:
-    """The operator mistakes a partition for quorum loss. A backup would reveal that the other side is running."""
+    """The operator mistakes a partition for quorum loss, and overrules the other side's objection."""
+    cluster = world.cluster
     node = world.any_member()
     if world.voters() == [node]:
         node = world.rng.choice([other for other in world.standbys() if not other.is_witness])
+    old = others(world, [node])
+    # A leader of the previous release neither objects nor stops.
+    is_upgraded = all(member.binary is None for member in old)
     world.expect_recovery()
     world.ledger.is_split = True
-    with world.cluster.machines.partition(note(world, "partition", [node]), others(world, [node])):
-        world.cluster.wait("the loss of the leader", lambda: world.status(node)["state"] == "unavailable", every=1)
-        world.recover_successfully(node)
+    with cluster.machines.partition(note(world, "partition", [node]), old):
+        cluster.wait("the loss of the leader", lambda: world.status(node)["state"] == "unavailable", every=1)
+        world.write(old)
+        if has_backup(world.layout):
+            world.wait_for_backup(world.rng.choice([member for member in old if not member.is_witness]))
+            if is_upgraded and world.recover(node)["result"] == "recovered":
+                raise Failure("a second cluster was created: the running cluster did not object")
+        world.recover_successfully(node, *(f"--abandon={member.name}" for member in old))
         world.write([node])
-        world.write(others(world, [node]))
+        if not has_backup(world.layout):
+            world.write(old)
+        elif is_upgraded:
+            wait_until_stopped(world, old)
+    if is_upgraded:
+        wait_until_stopped(world, old)
     world.earlier_clusters |= set(world.ledger.acknowledged.values())
-    world.expect_problem()
     follow_advice(world)
+
+
+def wait_until_stopped(world: World, replaced: list[Node]) -> None:
+    """Checks that the replaced cluster acknowledges no write that begins after the guaranteed time."""
+    world.cluster.pause(STOPS_WITHIN_SECONDS)
+    world.ledger.is_split = False
+    for node in replaced:
+        if not node.is_witness and is_running(node):
+            with suppress(Unanswered):
+                # A member may have joined the successor. Otherwise, the write reveals a lower revision.
+                world.ledger.write(node)
+
+
+@step(lambda layout: has_peers(layout) and layout.is_managed)
+def edit_during_outage(world: World) -> None:
+    """A majority of the machines is lost, and the operator lists new ones before the recovery."""
+    cluster = world.cluster
+    survivor = world.any_member()
+    voters = world.voters()
+    candidates = [node for node in voters if node is not survivor] or voters
+    lost = note(world, "replace the machines of", world.rng.sample(candidates, (len(voters) + 1) // 2))
+    for node in lost:
+        node.kill()
+    replace_machines(world, lost)
+    cluster.distribute()
+    world.expect_recovery()
+
+
+@step(lambda layout: has_backup(layout) and layout.is_server)
+def low_disk(world: World) -> None:
+    """A member's disk is nearly full, which must leave no gap in the backup."""
+    cluster = world.cluster
+    (node,) = note(world, "fill the disk of", [world.any_member()])
+    lineages = set(cluster.backup.glob("lineage-*"))
+    with cluster.small_disk(node):
+        follow_advice(world)
+        for _ in range(3):
+            world.write([node])
+            world.wait_for_backup()
+    if set(cluster.backup.glob("lineage-*")) != lineages:
+        raise Failure("the current backup is incomplete: it has started another lineage")
 
 
 @step(has_peers)

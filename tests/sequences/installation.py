@@ -5,7 +5,9 @@ import secrets
 import shutil
 import signal
 import ssl
-from collections.abc import Iterable
+import subprocess
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -16,6 +18,8 @@ from operator_tools import Output, create_authority, issue_certificate, run_comm
 
 ROOT_PASSWORD = "root-password-of-the-test"
 EXISTING = "--initial-cluster-state=existing"
+# A member saves space below 256 MiB, and still accepts writes with this much.
+SMALL_DISK_MIB = 250
 
 
 @dataclass(frozen=True)
@@ -97,15 +101,22 @@ class Installation(Cluster):
         self.run("init", *map(member_line, self.listed), *flags)
 
     def distribute(self, *others: Node) -> None:
-        """Writes the member list to the original file, and copies that to all members and to the other nodes."""
+        """Updates the original file, and copies it to all members and to the other nodes."""
+        self.update_file()
+        for node in [*self.listed, *others]:
+            self.copy_file(node)
+
+    def copy_file(self, node: Node) -> None:
+        write_private(node.folder / self.file_name, self.file.read_text())
+
+    def update_file(self) -> None:
+        """Writes the member list to the original file."""
         members = "".join(f"{member_line(node)}\n" for node in self.listed)
         rest = re.sub(r"^\w+=[\d.]+:\d+.*\n", "", self.file.read_text(), flags=re.MULTILINE)
         text = rest.replace("[members]\n", f"[members]\n{members}") if self.layout.has_cluster_file else members
         write_private(self.file, text)
         if text not in self.versions:
             self.versions.append(text)
-        for node in [*self.listed, *others]:
-            write_private(node.folder / self.file_name, text)
         self.load_client_certificate()
 
     def load_client_certificate(self) -> None:
@@ -122,6 +133,26 @@ class Installation(Cluster):
     def restart(self, node: Node) -> None:
         node.stop()
         self.start(node)
+
+    @contextmanager
+    def small_disk(self, node: Node) -> Iterator[None]:
+        """Restarts the member on a private volume with little free space, and afterward stops it."""
+        node.stop()
+        original = node.data.rename(node.folder / "original")
+        node.data.mkdir()
+        script = f'mount -t tmpfs -o size={SMALL_DISK_MIB}m quorate "$1" && cp -a "$0/." "$1" && echo && exec cat'
+        command = ["unshare", "--mount", "sh", "-c", script, str(original), str(node.data)]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+            assert holder.stdout
+            assert holder.stdout.readline(), "the volume was not mounted"
+            wrapper = node.wrapper
+            node.wrapper = [*wrapper, "nsenter", f"--target={holder.pid}", "--mount"]
+            self.start(node)
+            yield
+            node.stop()
+            node.wrapper = wrapper
+            shutil.rmtree(original)
+            shutil.copytree(f"/proc/{holder.pid}/root{node.data}", node.data, dirs_exist_ok=True)
 
     def start_stopped(self) -> None:
         for node in self.listed:

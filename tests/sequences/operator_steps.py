@@ -67,6 +67,46 @@ def remove_member(world: World) -> None:
     cluster.wait("the removed members to exit", lambda: not any(map(is_running, removed)))
 
 
+@step(lambda layout: layout.is_managed)
+def move_all(world: World) -> None:
+    """All machines are replaced in one edit, which reaches them in any order."""
+    cluster = world.cluster
+    old = cluster.listed
+    cluster.transcript.append("replace all machines")
+    replace_machines(world, old)
+    if not world.layout.has_cluster_file:
+        # Nothing else tells these members that a cluster exists.
+        for node in cluster.listed:
+            node.flags.append(EXISTING)
+    cluster.update_file()
+    for node in world.rng.sample([*old, *cluster.listed], 2 * len(old)):
+        cluster.copy_file(node)
+        if node in cluster.listed:
+            cluster.start(node)
+        cluster.pause(world.rng.random())
+
+    def has_left(node: Node) -> bool:
+        # A member whose name is still listed waits to rejoin.
+        return not is_running(node) or "waiting to join" in node.log().rpartition("ready to serve")[2]
+
+    cluster.wait("the old members to leave", lambda: all(map(has_left, old)))
+    for node in old:
+        node.kill()
+
+
+def replace_machines(world: World, nodes: list[Node]) -> None:
+    """Lists a new machine in place of each, under the same name or another one."""
+    cluster = world.cluster
+    keeps_names = world.rng.random() < 0.5
+
+    def replacement(node: Node) -> Node:
+        new = cluster.add(node.name if keeps_names else f"m{len(cluster.nodes)}")
+        new.is_witness, new.is_standby = node.is_witness, node.is_standby
+        return new
+
+    cluster.listed = [replacement(node) if node in nodes else node for node in cluster.listed]
+
+
 def member_id(world: World, node: Node) -> str:
     members = world.cluster.call(world.cluster.listed[0], "cluster/member/list", {"linearizable": True})["members"]
     (member,) = [it for it in members if it.get("name") == node.name or node.peer_url in it["peerURLs"]]
@@ -226,28 +266,29 @@ def interrupted_recovery(world: World) -> None:
     cluster.transcript.append(f"on {node.name}: kill recover --keep {world.snapshot.name}")
 
 
-@step(lambda layout: has_backup(layout) and layout.is_server)
+@step(lambda layout: has_backup(layout) and layout.is_server and layout.has_cluster_file)
 def drill(world: World) -> None:
-    """Restores the backup on one other machine with production's settings, and leaves that copy running."""
-    if world.drill:
-        world.drill.kill()
+    cluster = world.cluster
+    keys = cluster.run("drill", "--", cluster.binary, "ctl", "get", "--prefix", "--keys-only", "write/").stdout.split()
+    if not world.restore_points[-1].writes <= {int(key.removeprefix("write/")) for key in keys}:
+        raise Failure("the current backup is incomplete: the drill lacks writes")
+
+
+@step(lambda layout: has_backup(layout) and layout.is_server and layout.is_managed)
+def recover_elsewhere(world: World) -> None:
+    """The operator runs `recover` on a spare machine that has production's settings."""
     copied = copy.copy(world.cluster)
-    world.drill = copied.add("a")
-    copied.listed = [world.drill]
+    spare = copied.add("a")
+    copied.listed = [spare]
     copied.versions = []
-    copied.file = copied.home / "drill"
+    copied.file = copied.home / "spare"
     copied.file.write_text(world.cluster.file.read_text())
     copied.distribute()
-    copied.start(world.drill)
+    copied.start(spare)
 
-    rehearsal = World(copied)
-    rehearsal.expect_recovery(world.restore_points[-1])
-    rehearsal.recover_successfully(world.drill)
-    copied.start_stopped()
-    if not world.restore_points[-1].writes <= read(rehearsal, world.drill):
-        raise Failure("the current backup is incomplete: the drill lacks writes")
-    rehearsal.ledger.numbers = world.ledger.numbers
-    rehearsal.write()
+    mistake = World(copied)
+    copied.wait("a refusal", lambda: mistake.recover(spare)["result"] == "needs_choice", every=1)
+    spare.kill()
 
 
 @step(has_standby)

@@ -89,8 +89,8 @@ def test_shortening_keeps_only_the_steps_that_cause_the_failure(monkeypatch):
         return Outcome(sequence, "writes were lost: 3" if "drill" in names else "another property: 1")
 
     monkeypatch.setattr("sequence.run", run_without_cluster)
-    failed = run_without_cluster(Sequence.parse("flags,3,backup partition:1 drill:2 crash_all:3 upgrade:4"), None)
-    assert str(shorten(failed, None).sequence) == "flags,3,backup drill:2 upgrade:4"
+    failed = run_without_cluster(Sequence.parse("cluster-file,3,backup partition:1 drill:2 crash_all:3 upgrade:4"), None)
+    assert str(shorten(failed, None).sequence) == "cluster-file,3,backup drill:2 upgrade:4"
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,6 @@ class World:
         # The state after each step since the last recovery. The newest one is the state before the current step.
         self.restore_points: list[RestorePoint] = []
         self.snapshot = cluster.home / "snapshot.db"
-        self.drill: Node | None = None
         self.begin_step(0)
 
     def begin_step(self, seed: int) -> None:
@@ -116,9 +115,9 @@ class World:
 
         self.cluster.wait(f"`recover` on {node.name} to succeed", attempt, every=5)
 
-    def wait_for_backup(self) -> None:
+    def wait_for_backup(self, node: Node | None = None) -> None:
         """Waits until the backup has the writes that were acknowledged so far."""
-        members = self.cluster.wait("a status", lambda: self.status(self.any_member()))["members"]
+        members = self.cluster.wait("a status", lambda: self.status(node or self.any_member()))["members"]
         revision = max((member["data"] or {}).get("revision") or 0 for member in members)
         revision = max(revision, self.ledger.revision)
         self.cluster.wait("the backup", lambda: self.backed_up_revision() >= revision, every=0.5)

@@ -97,6 +97,9 @@ sample! {
     bootstraps_beside_a_backup_are_found M222;
     logs_behind_the_backup_are_found M223;
     ignored_successors_are_found M226;
+    replaced_clusters_that_ignore_their_successor_are_found M143;
+    replaced_clusters_that_ignore_the_backup_are_found M229;
+    gaps_from_a_full_disk_are_found M230;
 }
 
 /// This bug is too rare for the first seeds. If the seed stops finding it, search for another one.

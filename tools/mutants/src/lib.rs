@@ -199,14 +199,14 @@ mutants! {
     M140 Membership "A member that has refused a leader takes a snapshot after a restart.";
     M141 Keyspace "A start removes segments before the name of the newest snapshot is durable.";
     M142 Healing "A member moves to whichever listed address a copy of its directory answers at.";
-    M143 Healing "A member without a leader goes on although the survivor of its cluster has refused it.";
+    M143 Recovery "A replaced cluster keeps serving after it has met its successor.";
     M144 Healing "A directory is retired although its log has the last entry that it has acknowledged.";
     M146 Client "The clock that is furthest ahead is the cluster's time.";
     M147 Backup "A write is safe once it is shipped, whether or not a full copy leads to it.";
     M148 Backup "The bucket is checked only once after each full copy.";
-    M149 Backup "A successor waits for a fiftieth of its predecessor's lease.";
-    M150 Backup "An idle cluster writes no heartbeats.";
-    M151 Backup "The lineages of other clusters expire too.";
+    M149 Backup "A takeover gives the owner a fiftieth of the time to object.";
+    M150 Backup "An idle leader does not answer a claim.";
+    M151 Backup "The open lineages of other clusters expire too.";
     M152 Backup "A writer does not look whether the end of its lineage is still there.";
     M153 Backup "The times of unshipped writes end with the process.";
     M154 Backup "A restore takes the newest of two histories without asking.";
@@ -283,6 +283,8 @@ mutants! {
     M226 Recovery "A member starts although a successor has taken over its backup.";
     M227 Recovery "A rebuild raises the revision only above that of its own source.";
     M228 Recovery "The chosen side continues although the other side's clients have seen higher revisions.";
+    M229 Recovery "A replaced cluster keeps serving after it has found the takeover in the backup.";
+    M230 Backup "A member that is low on disk space deletes the entries that it is about to upload.";
 }
 
 impl fmt::Display for Mutant {
