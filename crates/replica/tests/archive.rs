@@ -51,7 +51,7 @@ async fn trouble<M: Machine>(node: &Replica<M>, words: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_next_leader_continues_the_lineage_and_a_restored_cluster_begins_the_next_one() {
+async fn the_next_leader_continues_the_lineage_and_a_restored_copy_leaves_it_alone() {
     let (mut cluster, folder) = (Cluster::prepare(3, 3, |config| config), Scratch::new());
     let archive = archive_in(folder.path());
     let start =
@@ -85,8 +85,8 @@ async fn the_next_leader_continues_the_lineage_and_a_restored_cluster_begins_the
     (1..=3).for_each(|node| start(&mut cluster, node));
     cluster.write(1, 4).await;
     assert_eq!(cluster.node(2).read(()).await.unwrap(), [1, 4]);
-    shipped(cluster.node(1), &archive, 2).await;
-    assert_eq!(spans(&archive).await.len(), 2);
+    trouble(cluster.node(1), "backup of another cluster").await;
+    assert_eq!(spans(&archive).await.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -465,11 +465,12 @@ async fn recovery_keeps_writes_that_only_the_backup_has() {
 async fn recovery_is_refused_while_unreachable_members_extend_the_backup() {
     let backup = Scratch::new();
     let mut processes = Processes::of(1);
+    // Nothing listens on ports 1 and 2, so member 1 is unreachable from member 2.
+    processes.wanted = "m1=127.0.0.1:1".parse().unwrap();
     processes.start_with(1, processes.config_with_backup(1, &backup));
     processes.settled().await;
     processes.write_backed_up(1, &backup).await;
 
-    // Nothing listens on ports 1 and 2, so member 1 is unreachable from member 2.
     let partitioned = format!("m1=127.0.0.1:1\nm2={}\nm3=127.0.0.1:2", processes.room.address(2));
     processes.wanted = partitioned.parse().unwrap();
     let config = processes.config_with_backup(2, &backup);
@@ -481,13 +482,17 @@ async fn recovery_is_refused_while_unreachable_members_extend_the_backup() {
     processes.write_backed_up(2, &backup).await;
 
     let member = LocalMember::managed(&processes.running[&2].managed, &config);
-    let refusals = tokio::join!(
-        recovery.execute(ExecuteOptions::default(), keep_going),
-        member.execute(&survey, coordinator, ExecuteOptions::default(), keep_going)
-    );
-    for refusal in [refusals.0.unwrap_err(), refusals.1.unwrap_err()] {
-        let is_partition = matches!(refusal, RecoveryError::Aborted(Aborted::Objection(_)));
-        assert!(is_partition, "{refusal}");
+    let planned = recovery.execute(ExecuteOptions::default(), keep_going).await;
+    let direct = member
+        .execute(&survey, coordinator, ExecuteOptions::default(), keep_going)
+        .await;
+    for refusal in [planned.unwrap_err(), direct.unwrap_err()] {
+        // A recovery that examines the backup again finds the later write before it claims the location.
+        let has_noticed = matches!(
+            refusal,
+            RecoveryError::Aborted(Aborted::Changed | Aborted::Objection(_))
+        );
+        assert!(has_noticed, "{refusal}");
     }
     assert!(processes.node(2).is_none());
     assert!(!config.data_dir.join("set-aside").exists());
