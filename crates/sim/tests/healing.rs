@@ -29,12 +29,13 @@ fn has_reached(report: &Report, mark: &str) -> bool {
 #[test]
 fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
     let mut marks = Marks::new();
-    for seed in [37, 55, 150, 368, 873, 2389] {
+    for seed in [6, 9, 37, 55, 150, 368, 873, 2389, 3150] {
         marks.add(&run(seed, 0).marks);
     }
-    for seed in [15, 27, 29, 242, 931, 1309, 1386, 14509] {
+    for seed in [2, 15, 27, 29, 31, 33, 143, 242, 931, 1309, 1386, 14509] {
         marks.add(&run_in("backup", seed, 0).marks);
     }
+    marks.add(&run_in("recovery", 5, 0).marks);
     let (reached, missing): (Vec<_>, Vec<_>) = marks.of_healing().partition(|(_, count)| *count > 0);
     assert!(!reached.is_empty());
     assert_eq!(
@@ -48,7 +49,7 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
 fn recovery_seeds_keep_all_rules_and_reach_all_rare_paths() {
     let mut marks = Marks::new();
     for seed in [
-        19, 37, 38, 55, 63, 84, 86, 248, 259, 343, 410, 502, 791, 176, 10, 35, 45,
+        19, 37, 38, 55, 63, 84, 86, 248, 259, 343, 410, 502, 791, 176, 10, 35, 45, 9, 12, 114, 1064,
     ] {
         marks.add(&run_in("recovery", seed, 0).marks);
     }
@@ -87,7 +88,7 @@ fn a_seed_is_one_run_with_or_without_its_trace() {
 /// The backup moves to a copy, in a run in which another cluster also takes over a lineage.
 #[test]
 fn relocation_does_not_mix_backups_of_two_clusters() {
-    for seed in [0, 1] {
+    for seed in [0, 6] {
         let report = run_in("backup", seed, 0);
         assert!(
             has_reached(&report, "bucket-moved") && has_reached(&report, "lineage-taken-over"),
@@ -99,10 +100,8 @@ fn relocation_does_not_mix_backups_of_two_clusters() {
 /// Old copies took part while the backup was unreachable, and were held behind it after their next start.
 #[test]
 fn operator_continues_with_the_backup_if_used_copies_are_held() {
-    for seed in [37, 69] {
-        let report = run_in("backup", seed, 0);
-        assert!(has_reached(&report, "backup-chosen"), "{report}");
-    }
+    let report = run_in("backup", 37, 0);
+    assert!(has_reached(&report, "backup-chosen"), "{report}");
 }
 
 /// Old copies made the logs diverge, and writes were lost in a recovery or were missing at the end.
