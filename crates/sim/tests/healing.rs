@@ -35,7 +35,9 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
     for seed in [2, 15, 27, 29, 31, 33, 143, 242, 931, 1309, 1386, 14509] {
         marks.add(&run_in("backup", seed, 0).marks);
     }
-    marks.add(&run_in("recovery", 5, 0).marks);
+    for seed in [5, 37] {
+        marks.add(&run_in("recovery", seed, 0).marks);
+    }
     let (reached, missing): (Vec<_>, Vec<_>) = marks.of_healing().partition(|(_, count)| *count > 0);
     assert!(!reached.is_empty());
     assert_eq!(
@@ -49,7 +51,7 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
 fn recovery_seeds_keep_all_rules_and_reach_all_rare_paths() {
     let mut marks = Marks::new();
     for seed in [
-        19, 37, 38, 55, 63, 84, 86, 248, 259, 343, 410, 502, 791, 176, 10, 35, 45, 9, 12, 114, 1064,
+        19, 37, 38, 55, 63, 84, 86, 248, 259, 343, 410, 502, 791, 176, 10, 35, 45, 9, 12, 114, 1064, 36,
     ] {
         marks.add(&run_in("recovery", seed, 0).marks);
     }

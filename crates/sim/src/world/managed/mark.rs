@@ -50,7 +50,8 @@ marks! {
     HalfFull "half-full" "A damaged directory left little room on its disk.";
     RoomMade "room-made" "Old data was deleted early, because two other voters had it.";
     RepairedFromOldData "repaired-from-old-data" "A member got a snapshot that lacked records, and took them from its old data.";
-    ReplacementFound "replacement-found" "A member stopped, because it met its cluster's successor or read its takeover.";
+    SuccessorMet "successor-met" "A member stopped, because it met its cluster's successor.";
+    TakeoverRead "takeover-read" "A running member stopped, because it read the takeover of its backup location.";
     ReplacementRelayed "replacement-relayed" "A member stopped, because another member of its cluster had.";
     OwnerObjected "owner-objected" "A running cluster objected to the takeover of its backup location.";
     PredecessorExpired "predecessor-expired" "A cluster deleted an expired object of a cluster that it has replaced.";

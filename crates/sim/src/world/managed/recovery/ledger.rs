@@ -29,6 +29,10 @@ pub(in crate::world) struct Ledger {
     origins: BTreeMap<ClusterId, Digest>,
     /// The writes whose loss an operator has confirmed, or that an earlier plan has lost because of a rollback.
     given_up: BTreeSet<Digest>,
+    /// The writes that the source of some plan had.
+    recovered: BTreeSet<Digest>,
+    /// The clusters whose backup location a recovery has taken over.
+    replaced: BTreeSet<ClusterId>,
 }
 
 /// What a source really contains.
@@ -74,6 +78,10 @@ impl Ledger {
         self.origins.insert(cluster, state);
     }
 
+    pub(in crate::world::managed) fn note_replaced(&mut self, clusters: impl Iterator<Item = ClusterId>) {
+        self.replaced.extend(clusters);
+    }
+
     /// Checks a plan that has become final, against the sources that its survey has reached.
     pub(in crate::world::managed) fn check_plan(
         &mut self,
@@ -113,7 +121,12 @@ impl Ledger {
                     && chosen.last.term > source.last.term
                     && !is_known_committed;
                 let was_given_up = !is_same_cluster && self.given_up.contains(&write);
-                if (is_requested && listed.is_some()) || was_given_up {
+                // An overruled cluster uploads writes until the takeover wins, after the plan was made.
+                let was_overruled = !is_same_cluster
+                    && matches!(id, SourceId::Backup(_))
+                    && self.replaced.contains(&source.cluster)
+                    && !self.recovered.contains(&write);
+                if (is_requested && listed.is_some()) || was_given_up || was_overruled {
                     continue;
                 }
                 if is_undecidable {
@@ -142,6 +155,7 @@ impl Ledger {
                 self.give_up(source, &kept);
             }
         }
+        self.recovered.extend(kept);
         Ok(())
     }
 

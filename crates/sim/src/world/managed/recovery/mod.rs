@@ -43,6 +43,10 @@ pub(in crate::world) struct Recoveries {
     pub(super) intent: Intent,
     /// The host that the operators prefer, because it is on their side of a partition.
     pub(super) favorite: Option<usize>,
+    /// The end of [`Disaster::LostLink`]. Until then, no other disaster strikes and no command is interrupted.
+    pub(super) link_returns: Option<Time>,
+    /// True if the next command abandons the unreachable members, which overrules their objection.
+    pub(super) overrules: bool,
     /// The time since which each pair of clusters has had leaders that can reach each other or the backup.
     pub(super) rivals: BTreeMap<[ClusterId; 2], Time>,
     /// The time of the latest disaster.
@@ -96,6 +100,8 @@ pub(in crate::world) enum Disaster {
     FileCopies,
     /// The operators are partitioned with one host, and believe that the others are lost.
     Partition,
+    /// A long partition in which both sides reach the backup, so that the other side can object.
+    LostLink,
     /// The same as quorum loss, for all hosts of the primary site.
     SiteLoss,
     /// The operators want to undo writes.
@@ -107,6 +113,9 @@ pub(in crate::world) enum Disaster {
 }
 
 impl Recoveries {
+    pub(super) fn is_link_lost(&self, env: &Environment) -> bool {
+        self.link_returns.is_some_and(|returns| env.now() < returns)
+    }
     /// Records that the node on `machine` has acknowledged a write.
     pub(in crate::world) fn note_acknowledged(
         &mut self,

@@ -52,10 +52,6 @@ impl Session {
         letter(host).clone_into(&mut survey.local);
         survey.peers = peers_of(&hosts.host(host).list);
         survey.was_backup_read_first = true;
-        // Operators who choose a side also give up any builder that they cannot reach.
-        if matches!(intent, Intent::Keep(_)) {
-            survey.abandoned = survey.peers.keys().cloned().collect();
-        }
         Self {
             local: hosts.process_id(host),
             is_local_stopped: hosts.host(host).is_stopped,

@@ -1,4 +1,4 @@
-//! Dispatches the events of the scenario `recovery`and injects its disasters.
+//! Dispatches the events of the scenario `recovery` and injects its disasters.
 
 use std::time::Duration;
 
@@ -69,7 +69,9 @@ impl World {
         } else {
             // A later disaster may strike in the middle of a recovery.
             let is_due = match self.recoveries.struck {
+                None if self.begins_with_lost_link() && !self.backup.has_restorable_lineage() => false,
                 None => leader.is_some() && self.admin.says_existing(&self.clients),
+                Some(_) if self.recoveries.is_link_lost(&self.env) => false,
                 Some(struck) => now.since(struck) > CALM && self.env.managed_rng().below(6) == 0,
             };
             if is_due {
@@ -93,6 +95,11 @@ impl World {
         Ok(())
     }
 
+    /// [`Disaster::LostLink`] takes most of a run, so it is the first disaster or does not strike.
+    fn begins_with_lost_link(&self) -> bool {
+        self.backup.exists() && self.env.seed() % 12 == 1
+    }
+
     /// Draws a disaster, and lets some members fall behind until it strikes.
     fn prepare_disaster(&mut self) {
         let mut choices = vec![Disaster::QuorumLoss; 3];
@@ -107,6 +114,9 @@ impl World {
         }
         if self.admin.has_standbys() {
             choices.extend([Disaster::SiteLoss, Disaster::Maintenance].repeat(2));
+        }
+        if self.recoveries.struck.is_none() && self.begins_with_lost_link() {
+            choices = vec![Disaster::LostLink];
         }
         let rng = &mut self.disaster_rng();
         let disaster = *rng.pick(&choices);
@@ -170,6 +180,12 @@ impl World {
                         .partition(&self.env, *host, rng.span(SHORT_OUTAGE, lasts));
                 }
                 self.recoveries.favorite = Some(hosts[0]);
+            }
+            Disaster::LostLink => {
+                self.isolate_host(hosts[0], LONG_PARTITION);
+                self.recoveries.favorite = Some(hosts[0]);
+                self.recoveries.link_returns = Some(self.env.now() + LONG_PARTITION);
+                self.recoveries.overrules = rng.coin();
             }
             Disaster::BadWrite => {
                 self.recoveries.intent = Intent::PointInTime(format!("{:?}", self.env.now()))

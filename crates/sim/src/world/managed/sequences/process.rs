@@ -360,7 +360,7 @@ impl World {
             host,
         )?;
         if self.backup.has_found_replacement(host) {
-            return self.leave_replaced(host, HealingMark::ReplacementFound);
+            return self.leave_replaced(host, HealingMark::TakeoverRead);
         }
         if wants_snapshot && self.cluster.node(host).is_some() {
             let step = self

@@ -35,9 +35,17 @@ impl World {
         if self.env.are_faults_over() {
             self.restart_if_sibling_is_lost();
         }
+        let is_link_lost = self.recoveries.is_link_lost(&self.env);
+        if is_link_lost && !self.recoveries.sessions.is_empty() {
+            return;
+        }
         let rng = self.env.managed_rng();
         let any = rng.index(self.admin.listed().len());
-        let host = self.recoveries.favorite.filter(|_| rng.coin()).unwrap_or(any);
+        let host = self
+            .recoveries
+            .favorite
+            .filter(|_| is_link_lost || rng.coin())
+            .unwrap_or(any);
         if rng.below(odds) != 0 || self.hosts.host(host).lifecycle.is_none() {
             return;
         }
@@ -50,6 +58,10 @@ impl World {
         }
         let intent = self.recoveries.intent.clone();
         let mut session = Session::new(&self.env, &self.hosts, host, intent);
+        // Operators who choose a side also give up any builder that they cannot reach.
+        if matches!(session.intent, Intent::Keep(_)) || (is_link_lost && self.recoveries.overrules) {
+            session.survey.abandoned = session.survey.peers.keys().cloned().collect();
+        }
         self.examine_backup(&mut session);
         session.begin_survey(&mut self.env, nonce);
         self.recoveries.sessions.insert(nonce, session);
@@ -114,6 +126,7 @@ impl World {
         };
         if let Err(TakeoverFailure::Objection(_)) = result {
             self.env.reach_healing(HealingMark::OwnerObjected);
+            self.recoveries.overrules = true;
         }
         coordinator.on_takeover(result);
         Ok(())
@@ -290,6 +303,7 @@ impl World {
         if before == Stage::Fencing && stage != before {
             let plan = coordinator.plan();
             let ledger = &mut self.recoveries.ledger;
+            ledger.note_replaced(self.backup.replaced_clusters());
             let sources = session.sources(&self.env, &mut self.cluster, &mut self.keyspace, ledger);
             let is_affected = |cluster, entry| self.checker.is_affected_by_rollback(cluster, entry);
             ledger.check_plan(&mut self.env, plan, &sources, &is_affected)?;
@@ -312,7 +326,8 @@ impl World {
 
     /// Returns true with a probability of one in `odds`, until the faults end.
     fn draw_interruption(&mut self, odds: u64) -> bool {
-        !self.env.are_faults_over() && self.env.managed_rng().below(odds) == 0
+        let is_calm = self.env.are_faults_over() || self.recoveries.is_link_lost(&self.env);
+        !is_calm && self.env.managed_rng().below(odds) == 0
     }
 }
 

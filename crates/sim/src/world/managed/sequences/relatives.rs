@@ -45,7 +45,7 @@ impl World {
             node.driver.end_election_hold();
         }
         match discovery {
-            Some((_, Discovery::Replaced)) => self.leave_replaced(host, HealingMark::ReplacementFound),
+            Some((_, Discovery::Replaced)) => self.leave_replaced(host, HealingMark::SuccessorMet),
             Some((_, Discovery::Ancestry(ancestry))) => {
                 if ancestry.write(&disk).is_ok() {
                     relatives.on_ancestry_saved(ancestry);
@@ -125,7 +125,7 @@ impl World {
         if is_awake
             && receiver.is_some_and(|(node, peers)| node.admission.yields_to_sender(&inquiry, &peers.roster))
         {
-            return self.leave_replaced(*peer, HealingMark::ReplacementFound);
+            return self.leave_replaced(*peer, HealingMark::SuccessorMet);
         }
         Ok(())
     }
