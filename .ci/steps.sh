@@ -288,7 +288,7 @@ step_recover_all() {
 }
 
 # Five fixed sequences of operations and accidents, one on each kind of deployment.
-step_sequences() { cargo build --quiet --example tally && sequences 22 5 "$target/debug" --steps=7; }
+step_sequences() { cargo build --quiet --example tally && sequences 328 5 "$target/debug" --steps=7; }
 
 # 100 sequences that are drawn anew for each run, also beside the previous release.
 step_fresh_sequences() {

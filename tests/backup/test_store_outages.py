@@ -1,6 +1,7 @@
 """A relay between the members and the bucket injects outages and counts requests."""
 
 import json
+import re
 import signal
 import time
 from functools import partial
@@ -13,6 +14,9 @@ from history import read_state
 from restored import Restorer, Target
 from store_marks import BUCKETS, with_stores
 from stores import Fault
+
+# An idle leader reads the name of its next log chunk, where a recovery would put its claim.
+LOOK_FOR_CLAIM = re.compile(r"GET /\S*/\d{12} ")
 
 MIB = 1 << 20
 
@@ -103,7 +107,7 @@ def test_long_outage_does_not_fill_disk(scenario: Scenario) -> None:
 
 
 @with_stores(BUCKETS, quick="s3")
-def test_idle_cluster_sends_at_most_two_requests_per_minute(scenario: Scenario) -> None:
+def test_idle_cluster_sends_two_requests_per_minute_besides_looking_for_claims(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     relay = scenario.start_relay(cluster)
     cluster.bootstrap(scenario.members())
@@ -114,8 +118,12 @@ def test_idle_cluster_sends_at_most_two_requests_per_minute(scenario: Scenario) 
     # Each new leader looks at the backup, and a busy machine causes elections.
     def is_quiet() -> bool:
         before = len(relay.requests)
+        began = time.monotonic()
         cluster.pause(seconds)
-        scenario.record(f"requests in {seconds} s", f"{len(relay.requests) - before}, after {before} at startup")
-        return 0 < before and len(relay.requests) - before <= seconds // 30
+        requests = relay.requests[before:]
+        most_looks = (time.monotonic() - began) // 2 + 1
+        looks = sum(bool(LOOK_FOR_CLAIM.match(request)) for request in requests)
+        scenario.record(f"requests in {seconds} s", f"{looks} looks for a claim, and {len(requests) - looks} others")
+        return 0 < looks <= most_looks and len(requests) - looks <= seconds // 30
 
     cluster.wait("a time with next to no requests", is_quiet)
