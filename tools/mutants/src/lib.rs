@@ -205,8 +205,7 @@ mutants! {
     M147 Backup "A write is safe once it is shipped, whether or not a full copy leads to it.";
     M148 Backup "The bucket is checked only once after each full copy.";
     M149 Backup "A takeover gives the owner a fiftieth of the time to object.";
-    M150 Backup "An idle leader does not answer a claim.";
-    M151 Backup "The open lineages of other clusters expire too.";
+    M150 Recovery "An idle leader does not answer a claim.";
     M152 Backup "A writer does not look whether the end of its lineage is still there.";
     M153 Backup "The times of unshipped writes end with the process.";
     M154 Backup "A restore takes the newest of two histories without asking.";

@@ -24,6 +24,15 @@ use crate::world::probes::{LargeWrite, observation};
 
 impl World {
     pub(in crate::world) fn wake(&mut self, client: u64) -> Result<(), Violation> {
+        if let Some(until) = self
+            .recoveries
+            .quiet_until
+            .filter(|until| self.env.now() < *until)
+        {
+            self.env
+                .schedule(until.since(self.env.now()), ScheduledEvent::Wake(client));
+            return Ok(());
+        }
         let Some(submission) = self.clients.next_submission(&mut self.env, client) else {
             return Ok(());
         };

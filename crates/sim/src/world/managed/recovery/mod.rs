@@ -45,6 +45,10 @@ pub(in crate::world) struct Recoveries {
     pub(super) favorite: Option<usize>,
     /// The end of [`Disaster::LostLink`]. Until then, no other disaster strikes and no command is interrupted.
     pub(super) link_returns: Option<Time>,
+    /// The clients send no request before this time, so that an idle leader must find a claim.
+    pub(in crate::world) quiet_until: Option<Time>,
+    /// The operators run no command before this time, so that the members must end a split brain themselves.
+    pub(super) away_until: Option<Time>,
     /// True if the next command abandons the unreachable members, which overrules their objection.
     pub(super) overrules: bool,
     /// The time since which each pair of clusters has had leaders that can reach each other or the backup.
@@ -100,7 +104,7 @@ pub(in crate::world) enum Disaster {
     FileCopies,
     /// The operators are partitioned with one host, and believe that the others are lost.
     Partition,
-    /// A long partition in which both sides reach the backup, so that the other side can object.
+    /// A long partition in which both sides reach the backup, if there is one. The other side can then object.
     LostLink,
     /// The same as quorum loss, for all hosts of the primary site.
     SiteLoss,

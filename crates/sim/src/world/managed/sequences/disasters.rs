@@ -69,7 +69,7 @@ impl World {
         } else {
             // A later disaster may strike in the middle of a recovery.
             let is_due = match self.recoveries.struck {
-                None if self.begins_with_lost_link() && !self.backup.has_restorable_lineage() => false,
+                None if self.begins_with_lost_link() && self.lacks_first_backup() => false,
                 None => leader.is_some() && self.admin.says_existing(&self.clients),
                 Some(_) if self.recoveries.is_link_lost(&self.env) => false,
                 Some(struck) => now.since(struck) > CALM && self.env.managed_rng().below(6) == 0,
@@ -80,7 +80,8 @@ impl World {
         }
 
         let is_needed = leader.is_none() || self.recoveries.intent != Intent::Repair;
-        if is_needed && self.recoveries.struck.is_some_and(|struck| struck <= now) {
+        let are_away = self.recoveries.away_until.is_some_and(|until| now < until);
+        if is_needed && !are_away && self.recoveries.struck.is_some_and(|struck| struck <= now) {
             self.consider_session();
         }
         Ok(())
@@ -97,7 +98,12 @@ impl World {
 
     /// [`Disaster::LostLink`] takes most of a run, so it is the first disaster or does not strike.
     fn begins_with_lost_link(&self) -> bool {
-        self.backup.exists() && self.env.seed() % 12 == 1
+        // The second kind of seed has no backup.
+        matches!(self.env.seed() % 12, 1 | 3)
+    }
+
+    fn lacks_first_backup(&self) -> bool {
+        self.backup.exists() && !self.backup.has_restorable_lineage()
     }
 
     /// Draws a disaster, and lets some members fall behind until it strikes.
@@ -184,8 +190,10 @@ impl World {
             Disaster::LostLink => {
                 self.isolate_host(hosts[0], LONG_PARTITION);
                 self.recoveries.favorite = Some(hosts[0]);
-                self.recoveries.link_returns = Some(self.env.now() + LONG_PARTITION);
+                let now = self.env.now();
+                self.recoveries.link_returns = Some(self.env.faults_end().min(now + LONG_PARTITION));
                 self.recoveries.overrules = rng.coin();
+                self.recoveries.quiet_until = (!self.recoveries.overrules).then_some(now + QUIET);
             }
             Disaster::BadWrite => {
                 self.recoveries.intent = Intent::PointInTime(format!("{:?}", self.env.now()))
@@ -258,5 +266,7 @@ const SHORT_OUTAGE: Duration = Duration::from_secs(2);
 const LONG_OUTAGE: Duration = Duration::from_secs(14);
 /// Long enough for a recovery, and for both sides to serve for longer than G18 allows.
 const LONG_PARTITION: Duration = Duration::from_secs(30);
+/// Long enough for an election, a plan and a takeover.
+const QUIET: Duration = Duration::from_secs(12);
 /// The time after the faults within which repeated recoveries must lead to one cluster.
 const LIMIT: Duration = Duration::from_secs(90);

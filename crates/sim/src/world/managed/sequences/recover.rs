@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use crate::world::managed::backup::BACKUP_URL;
+use crate::world::managed::backup::takeovers::STOPS_WITHIN;
 use crate::world::managed::recovery::reports::BackedUp;
 use quorate_archive::Moment;
 use quorate_node::recovery::{
@@ -274,9 +275,13 @@ impl World {
         let is_interrupted = self.draw_interruption(odds);
         if is_interrupted || self.env.now().since(session.since) > PATIENCE {
             session.send(&mut self.env, &self.cluster, &self.hosts, coordinator.cancel());
-            // Otherwise the new cluster would stop any members that wrongly resume, before they elect a leader.
+            // Otherwise the new cluster or its takeover would stop any members that wrongly resume, before they elect a
+            // leader.
             if is_interrupted && let Some(builder) = unnoticed_builder {
                 self.isolate_host(builder, BUILDER_PARTITION);
+                for host in self.hosts.hosts() {
+                    self.backup.partition(&self.env, host, BUILDER_PARTITION);
+                }
             }
             return Ok(Flow::Break(format!("was canceled in stage {before:?}")));
         }
@@ -315,6 +320,9 @@ impl World {
             self.env.reach_healing(mark_of(coordinator.plan()));
             if session.is_local_stopped {
                 self.env.reach_healing(HealingMark::CompletedWhileStopped);
+            }
+            if self.recoveries.is_link_lost(&self.env) {
+                self.recoveries.away_until = self.recoveries.link_returns.map(|time| time + ABSENCE);
             }
             self.recoveries.intent = Intent::Repair;
             return Ok(Flow::Break("is complete".to_owned()));
@@ -357,5 +365,7 @@ const STOP_ODDS: u64 = 5;
 const LATEST_START: Duration = Duration::from_secs(2);
 /// Long enough for the other members to hold an election.
 const BUILDER_PARTITION: Duration = Duration::from_secs(4);
+/// How long the operators stay away after a lost link has returned. It is longer than G18 allows two clusters to serve.
+const ABSENCE: Duration = STOPS_WITHIN.saturating_add(Duration::from_secs(3));
 /// The longest time that a command waits in one stage.
 const PATIENCE: Duration = Duration::from_secs(12);
