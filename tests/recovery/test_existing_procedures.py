@@ -251,6 +251,8 @@ def test_restart_on_old_volumes_waits_if_the_successor_has_uploaded_nothing(depl
     mount(node)
     deployment.start(node)
     wait_for_refusal(deployment, node, REPLACED)
+    # A member that is slow to read its data is reported as starting.
+    deployment.wait("the diagnosis", lambda: deployment.status(node, code=None).code == 5)
     assert "quorate recover" in deployment.status(node, code=5).text
     deployment.recover(node, "--yes", code=4)
 
@@ -278,6 +280,8 @@ def test_restored_member_beside_its_original_reports_split_brain(
     deployment.start(b)
     deployment.write(a)
     if managed:
+        deployment.wait("c to stop", lambda: "another cluster has replaced this one" in c.log())
+        deployment.wait("c to stop serving", lambda: c.probe("/readyz")[0] != 200)
         wait_for_refusal(deployment, c, REPLACED)
     else:
         # This member knows no address of the original, whose calls are not authenticated.
@@ -433,7 +437,8 @@ def test_replaced_member_stays_stopped_with_a_new_backup_location(deployment: De
     deployment.start(node)
     wait_for_refusal(deployment, node, REPLACED)
     deployment.expect_new_cluster()
-    assert "An earlier recovery has replaced this cluster" in deployment.recover(node, "--keep", "a", "--yes").text
+    output = deployment.recover(node, "--keep", "a", "--ignore-backup", "--yes")
+    assert "An earlier recovery has replaced this cluster" in output.text
     deployment.wait_for_backup(int(node.status()["header"]["revision"]))
 
 

@@ -116,6 +116,16 @@ def test_mistaken_recovery_during_an_outage_can_be_undone(secure: SecureCluster,
     start_waiting(copy)
 
 
+def test_drill_reads_the_backup_of_another_cluster_only_with_its_key(secure: SecureCluster, copy: SecureCluster) -> None:
+    start_production(secure, "a")
+    copy.prepare("a")
+    source = ["--source", secure.backup_directory]
+    read = ["--", secure.binary, "ctl", "get", "--keys-only", "production"]
+
+    assert "encrypted with a different key" in drill(copy, *source, *read, code=1).stderr
+    assert drill(copy, *source, "--key-file", secure.file, *read).stdout.split() == ["production"]
+
+
 def test_refreshed_copy_with_its_own_users_learns_of_a_revocation(secure: SecureCluster, copy: SecureCluster) -> None:
     start_production(secure, "a")
     leaked = secure.issue("app", "--prefix", "app/")
