@@ -54,8 +54,9 @@ impl Archive {
             objection_window: Duration::ZERO,
         };
         for tip in tips.iter().filter(|tip| !terms.overrules(owner_of(tip))) {
-            // The operator has not seen these entries, and so has not agreed to lose them.
-            let planned_end = terms.planned_ends.get(&owner_of(tip));
+            // The operator has not seen these entries, and so has not agreed to lose them. Those of a closed lineage
+            // were the decision of the recovery that closed it, and a later plan may not list them.
+            let planned_end = terms.planned_ends.get(&owner_of(tip)).filter(|_| tip.is_open);
             if planned_end.is_some_and(|end| chunk_of(tip).last() > *end) {
                 return Err(objection_by(tip));
             }

@@ -71,12 +71,15 @@ impl Archive {
             let id = SourceId::Backup(Some(lineage.0));
             sources.extend(data.map(|data| Source { id, data }));
         }
-        if let Some(successor) = restored_successor(tips) {
+        if let Some(mut successor) = restored_successor(tips) {
             let has_base = sources
                 .iter()
                 .any(|it| it.id == successor.id && it.data.is_restorable());
             if !has_base {
-                sources.retain(|source| source.id != successor.id);
+                // A takeover would mistake entries that no source shows for an objection.
+                if let Some(position) = sources.iter().position(|source| source.id == successor.id) {
+                    successor.data.upload = sources.remove(position).data.upload;
+                }
                 sources.insert(0, successor);
             }
         }

@@ -75,6 +75,16 @@ fn entries_that_the_plan_has_not_seen_are_an_objection() {
 }
 
 #[test]
+fn entries_of_a_closed_lineage_are_no_objection() {
+    let backup = closed_backup();
+    let terms = TakeoverTerms {
+        planned_ends: [(owner(&backup), Index(29))].into(),
+        ..confirmed()
+    };
+    claim(&backup, &terms).unwrap();
+}
+
+#[test]
 fn unexamined_location_of_another_cluster_is_not_written_to() {
     let backup = TestBackup::load();
     let terms = TakeoverTerms {
@@ -144,6 +154,8 @@ fn restored_cluster_is_visible_before_its_first_full_backup() {
         assert_eq!(successor.id, SourceId::Backup(Some(2)));
         assert_eq!(successor.data.cluster(), Some(SUCCESSOR));
         assert_eq!(successor.data.revision, Some(1000));
+        let uploaded = successor.data.upload.as_ref().map(|upload| upload.last);
+        assert_eq!(uploaded, has_lineage.then(|| backup.chunk(3).last()));
         assert_eq!(backup.restore(Moment::Latest), Ok(30));
     }
 }
