@@ -150,11 +150,6 @@ impl ContinuousBackup {
         self.ledger.replaced.contains_key(&cluster) && self.ledger.harmed_at.is_none()
     }
 
-    /// The clusters whose lineages a takeover has closed.
-    pub(in crate::world::managed) fn replaced_clusters(&self) -> impl Iterator<Item = ClusterId> {
-        self.ledger.replaced.keys().copied()
-    }
-
     /// True if the node on `host` has found its replacement in the backup.
     pub(in crate::world::managed) fn has_found_replacement(&self, host: usize) -> bool {
         let running = self.parts[host].running.as_ref();

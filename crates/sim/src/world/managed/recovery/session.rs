@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_node::recovery::{Coordinator, Instruction, Intent, SourceId, Stage, Survey};
+use quorate_node::codec::frame::ClusterId;
+use quorate_node::recovery::{Condition, Coordinator, Data, Instruction, Intent, SourceId, Stage, Survey};
 use quorate_node::storage::ancestry::Attempt;
 
 use super::ledger::{Ledger, Sources};
@@ -151,6 +152,15 @@ impl Session {
             }
         }
         sources
+    }
+
+    pub(in crate::world::managed) fn clusters_of_closed_lineages(&self) -> impl Iterator<Item = ClusterId> {
+        let is_closed = |data: &Data| data.is_replaced || data.condition == Condition::Retired;
+        let closed = self
+            .backup
+            .iter()
+            .filter(move |latest| is_closed(&latest.source.data));
+        closed.map(|latest| latest.contents.cluster)
     }
 
     /// Returns the host on which the latest survey has found the cluster that `attempt` has built.

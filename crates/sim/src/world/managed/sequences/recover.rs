@@ -308,7 +308,7 @@ impl World {
         if before == Stage::Fencing && stage != before {
             let plan = coordinator.plan();
             let ledger = &mut self.recoveries.ledger;
-            ledger.note_replaced(self.backup.replaced_clusters());
+            ledger.note_replaced(session.clusters_of_closed_lineages());
             let sources = session.sources(&self.env, &mut self.cluster, &mut self.keyspace, ledger);
             let is_affected = |cluster, entry| self.checker.is_affected_by_rollback(cluster, entry);
             ledger.check_plan(&mut self.env, plan, &sources, &is_affected)?;
