@@ -12,6 +12,8 @@ from properties import follow_advice, read
 from steps import has_backup, has_peers, has_standby, is_server, step
 from world import World
 
+WAITING = "waiting to join"
+
 
 def sometimes_stop_a_member(world: World) -> None:
     """The member misses the operation, and is started again afterward."""
@@ -73,6 +75,7 @@ def move_all(world: World) -> None:
     cluster = world.cluster
     old = cluster.listed
     cluster.transcript.append("replace all machines")
+    earlier_waits = {node: node.log().count(WAITING) for node in old}
     replace_machines(world, old)
     if not world.layout.has_cluster_file:
         # Nothing else tells these members that a cluster exists.
@@ -87,7 +90,7 @@ def move_all(world: World) -> None:
 
     def has_left(node: Node) -> bool:
         # A member whose name is still listed waits to rejoin.
-        return not is_running(node) or "waiting to join" in node.log().rpartition("ready to serve")[2]
+        return not is_running(node) or node.log().count(WAITING) > earlier_waits[node]
 
     cluster.wait("the old members to leave", lambda: all(map(has_left, old)))
     for node in old:

@@ -483,17 +483,18 @@ async fn recovery_is_refused_while_unreachable_members_extend_the_backup() {
 
     let member = LocalMember::managed(&processes.running[&2].managed, &config);
     let planned = recovery.execute(ExecuteOptions::default(), keep_going).await;
+    let refusal = planned.unwrap_err();
+    // A recovery that examines the backup again finds the later write before it claims the location.
+    let has_noticed = matches!(
+        refusal,
+        RecoveryError::Aborted(Aborted::Changed | Aborted::Objection(_))
+    );
+    assert!(has_noticed, "{refusal}");
     let direct = member
         .execute(&survey, coordinator, ExecuteOptions::default(), keep_going)
         .await;
-    for refusal in [planned.unwrap_err(), direct.unwrap_err()] {
-        // A recovery that examines the backup again finds the later write before it claims the location.
-        let has_noticed = matches!(
-            refusal,
-            RecoveryError::Aborted(Aborted::Changed | Aborted::Objection(_))
-        );
-        assert!(has_noticed, "{refusal}");
-    }
+    let refusal = direct.unwrap_err();
+    assert!(matches!(refusal, RecoveryError::NotRestored(_)), "{refusal}");
     assert!(processes.node(2).is_none());
     assert!(!config.data_dir.join("set-aside").exists());
     processes.running.remove(&2).unwrap().task.abort();
