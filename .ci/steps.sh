@@ -275,9 +275,17 @@ step_recovery() { needs openssl && build_release && script recovery; }
 # `quorate status` and `quorate recover` resolve the most common incidents, with TLS and authentication.
 step_recover() { needs openssl && build_release && scenarios "quorate recover" 900 tests/recovery -m quick -n 6; }
 
+# Builds the example applications that other steps run.
+step_build_examples() { check "the example applications build" needs_examples; }
+
+# Cargo runs only once, because even a build with nothing to do waits for the lints, which get only idle time.
+needs_examples() {
+    [ -e "$scratch/has-examples" ] || { cargo build --quiet --example tally --example notes && touch "$scratch/has-examples"; }
+}
+
 # An application's ready-made commands resolve quorum loss and the loss of all data.
 step_application() {
-    cargo build --quiet --example tally &&
+    needs_examples &&
         scenarios "an application's commands" 900 tests/application -n 4 --application="$target/debug/examples/tally"
 }
 
@@ -288,7 +296,7 @@ step_recover_all() {
 }
 
 # Five fixed sequences of operations and accidents, one on each kind of deployment.
-step_sequences() { cargo build --quiet --example tally && sequences 328 5 "$target/debug" --steps=7; }
+step_sequences() { needs_examples && sequences 328 5 "$target/debug" --steps=7; }
 
 # 100 sequences that are drawn anew for each run, also beside the previous release.
 step_fresh_sequences() {
@@ -481,7 +489,7 @@ step_comparison() {
 step_released_data() {
     needs xz:xz-utils && build_release || return
     check "data of earlier releases" timeout 600 tests/released/data.py "$quorate"
-    check "the example notes builds" cargo build --quiet --example notes &&
+    check "the example notes builds" needs_examples &&
         check "SQLite stores of earlier releases" timeout 600 tests/released/sqlite_store.py "$target/debug/examples/notes"
 }
 
