@@ -7,8 +7,8 @@ use quorate_hunt::{hunt, hunt_in_machine, hunt_in_model, hunt_stale_read};
 use quorate_mutants::{Area, Mutant};
 
 fn check_caught(mutant: Mutant) {
-    // These runs have few faults of each kind, so it takes more of them to meet a certain one.
-    let has_few_faults = matches!(mutant.area(), Area::Limping | Area::Healing | Area::Recovery);
+    // Limping and healing runs have few faults of each kind, so it takes more of them to meet a certain one.
+    let has_few_faults = matches!(mutant.area(), Area::Limping | Area::Healing);
     let seeds = MOST_SEEDS * if has_few_faults { 3 } else { 1 };
     let hunt = hunt(mutant, 1..seeds + 1);
     assert!(hunt.unsound.is_empty(), "without any bug: {:?}", hunt.unsound);
